@@ -189,7 +189,7 @@ error_codes! {
     LastAdmin = 163, definite, final_;
 
     // Transactions.
-    /// The cluster's version has no transactions yet: run `corelog cluster upgrade`.
+    /// The cluster's version is too old for this request: run `corelog cluster upgrade`.
     UpgradeRequired = 176, definite, final_;
     /// The coordinator does not know this transactional id, or this producer id.
     UnknownTransactionalId = 177, definite, final_;

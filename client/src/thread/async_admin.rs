@@ -195,7 +195,7 @@ impl AsyncAdmin {
     /// Protects a topic against deletion by any client, or lifts that. Its records still expire, and can be trimmed.
     ///
     /// # Errors
-    /// As for [`Self::alter_topic`]. `UpgradeRequired` before cluster version 3.
+    /// As for [`Self::alter_topic`].
     pub async fn protect_topic(&self, name: &str, is_protected: bool) -> Result<TopicInfo, Error> {
         let config = corelog_protocol::message::PROTECTED_CONFIG;
         let change = match is_protected {

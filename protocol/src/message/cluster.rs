@@ -197,7 +197,7 @@ pub struct ClusterStatusReply {
     pub copy_bytes_per_second: u64,
     /// Decides which formats the brokers write. Raised by [`Operation::Upgrade`](super::Operation::Upgrade).
     pub cluster_version: u16,
-    /// `None`: the broker has no cluster, the cluster version is below 3, or the controller could not be asked.
+    /// `None`: the broker has no cluster, or the controller could not be asked.
     pub healing: Option<HealingStatus>,
 }
 

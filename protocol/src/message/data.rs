@@ -337,7 +337,7 @@ pub enum OffsetSearch {
     /// The lag of a consumer at `search_start`: the high watermark less the records that it will get, and the age of the first
     /// of them. That is no offset to read from. Markers and aborted records may count if they lie far into a backlog.
     Backlog,
-    /// The first offset that is read from the disks. Older records are only in the bucket. Needs cluster version 3.
+    /// The first offset that is read from the disks. Older records are only in the bucket.
     LocalStart,
 }
 

@@ -78,7 +78,7 @@ pub enum Operation {
         /// The new version. One that the cluster has reached changes nothing.
         version: u16,
     },
-    /// Pauses healing, or resumes it. Copies that are running go on. Needs cluster version 3.
+    /// Pauses healing, or resumes it. Copies that are running go on.
     PauseHealing {
         /// False resumes it.
         is_paused: bool,
@@ -289,12 +289,6 @@ pub enum FailedPrecondition {
         "broker {broker} supports only cluster version {version}: install the new release there, and restart it"
     )]
     BrokerTooOld { broker: BrokerId, version: u64 },
-    /// A topic that was created under release 0.2.0 has the name that transactions need.
-    #[error(
-        "the brokers need the name of your topic __transactions: go back to release 0.2.0, copy \
-         its records to another topic, and delete it"
-    )]
-    ReservedTopicExists,
 }
 
 impl FailedPrecondition {
@@ -345,7 +339,6 @@ impl FailedPrecondition {
             Self::BrokerTooOld { broker, version } => (29, 0, broker.0, version),
             Self::OnlyCopyDamaged { lane, broker } => (30, lane.0, broker.0, 0),
             Self::ReplicaDamaged { lane, broker } => (31, lane.0, broker.0, 0),
-            Self::ReservedTopicExists => (32, 0, 0, 0),
         }
     }
 
@@ -393,7 +386,6 @@ impl FailedPrecondition {
             29 => Self::BrokerTooOld { broker, version: entries },
             30 => Self::OnlyCopyDamaged { lane, broker },
             31 => Self::ReplicaDamaged { lane, broker },
-            32 => Self::ReservedTopicExists,
             _ => return Err(MalformedError::new("operate: no such obstacle")),
         };
         check(obstacle.to_wire() == parts, "operate: an obstacle that cannot be")?;

@@ -195,7 +195,7 @@ pub const NO_FIRST_ADMIN: Refusal =
 
 pub const UPGRADE_REQUIRED: Refusal = Refusal::new(
     ErrorCode::UpgradeRequired,
-    "transactions need cluster version 2: upgrade all brokers, then run `corelog cluster upgrade`",
+    "the cluster's version is too old for this broker: run `corelog cluster upgrade`",
 );
 
 /// Ends a waiting request whose client has gone. Only the shard that forwarded the request sees it.

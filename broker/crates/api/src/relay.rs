@@ -27,7 +27,7 @@ pub enum LeaderRequest {
     Queue(QueueRequest),
     /// Asks for the first offset with this timestamp or a later one.
     FirstFrom { partition: PartitionId, timestamp: i64 },
-    /// For the coordinator of a group: a page of its offsets, or the removal of a member. Needs cluster version 3.
+    /// For the coordinator of a group: a page of its offsets, or the removal of a member.
     Group { home: PartitionId, request: GroupRequest },
 }
 

@@ -104,7 +104,7 @@ pub enum CommitMessage {
         number: Offset,
         journal_end: Offset,
         remaining_ms: u32,
-        /// The owner of the transactional id. Unknown before cluster version 3.
+        /// The owner of the transactional id, if the coordinator knows it.
         owner: Account,
     },
     JoinRefused {

@@ -95,32 +95,6 @@ pub use corelog_protocol::message::BROKERS_MAX;
 pub const CLUSTER_VERSION: u16 = 3;
 /// The lowest cluster version that this program serves: that of release 0.4.0.
 pub const CLUSTER_VERSION_MIN: u16 = 3;
-/// The first cluster version with transactions.
-pub const TRANSACTIONS_VERSION: u16 = 2;
-/// The first cluster version with quotas of client ids and of topics.
-pub const QUOTA_ENTITIES_VERSION: u16 = 3;
-/// The first cluster version in which the digest of a topic's queues depends on the cluster key.
-pub const KEYED_QUEUE_DIGEST_VERSION: u16 = 3;
-/// The first cluster version that stores the owners of producer ids and transactional ids.
-pub const PRODUCER_OWNERS_VERSION: u16 = 3;
-/// The first cluster version whose segments have the exact index, in a footer with pages.
-pub const PAGED_FOOTERS_VERSION: u16 = 3;
-/// The first cluster version that stores the accounts of groups and topics.
-pub const ACCOUNTS_VERSION: u16 = 3;
-/// The first cluster version with topic configs that Kafka lacks, and with lanes that a topic's creator has chosen.
-pub const OWN_TOPIC_CONFIGS_VERSION: u16 = 3;
-/// From this cluster version on, the metadata says how certificates are named, and brokers register their further listeners.
-pub const BROKER_OPTIONS_VERSION: u16 = 3;
-/// The first cluster version in which a broker passes a request about a group on to its coordinator.
-pub const RELAYED_GROUPS_VERSION: u16 = 3;
-/// The first cluster version in which the controller heals the cluster, and an operator can pause that.
-pub const HEALING_VERSION: u16 = 3;
-/// The first cluster version in which the controller adds lanes for many partitions.
-pub const GROWING_LANES_VERSION: u16 = 3;
-/// The first cluster version in which empty data directories can take the place of a broker's former ones.
-pub const ADMISSIONS_VERSION: u16 = 3;
-/// The cluster version from which a bucket can be attached.
-pub const BUCKET_VERSION: u16 = 3;
 
 /// Unfinished transactions, their partitions, and aborted ranges that one lane keeps, in all. 2 MiB in a checkpoint.
 pub const LANE_TRANSACTION_ITEMS_MAX: usize = 65_536;

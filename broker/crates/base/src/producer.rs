@@ -29,7 +29,7 @@ pub fn is_foreign(owner: &Account, sender: &Account) -> bool {
     is_proved(owner) && is_proved(sender) && owner != sender
 }
 
-/// Writes an owner as the last field of a body. An unknown owner takes no bytes, as before cluster version 3.
+/// Writes an owner as the last field of a body. An unknown owner takes no bytes.
 pub fn write_owner(writer: &mut Writer, owner: &Account) {
     if *owner != Account::Unknown {
         writer.put(owner);

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_base::io::disk::DirectoryId;
-use corelog_base::limits::GROWING_LANES_VERSION;
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::message::Operation;
 
@@ -79,10 +78,6 @@ pub fn for_many_partitions(
     limits: LaneLimits,
 ) -> Option<Command> {
     let is_full = |lane: &LaneRecord| state.partition_count_of(lane.id) >= FULL_LANE_PARTITIONS;
-    // An older broker would not divide its memory anew, and a rollback could not remove the lanes.
-    if state.settings().version < GROWING_LANES_VERSION {
-        return None;
-    }
     if state.lanes().is_empty() || !state.lanes().iter().all(is_full) {
         return None;
     }

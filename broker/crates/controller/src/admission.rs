@@ -11,7 +11,7 @@
 //! one is committed. So a quorum rejects the former incarnation before the new one votes.
 
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{ADMISSIONS_VERSION, REDIAL_MS_MAX};
+use corelog_base::limits::REDIAL_MS_MAX;
 use corelog_protocol::ids::{BrokerId, Incarnation};
 
 use super::command::Command;
@@ -33,7 +33,7 @@ const _: () = assert!(SILENCE_MIN.0 > PROGRESS_VALID_FOR.0);
 /// Why empty directories are not admitted yet, as far as any broker can tell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AdmissionWait {
-    OldClusterVersion,
+    NoClusterVersion,
     FormerRuns,
     NoMetadataQuorum,
     NoLaneQuorum,
@@ -48,8 +48,8 @@ impl AdmissionWait {
             Self::FormerRuns
         } else if !has_leader {
             Self::NoMetadataQuorum
-        } else if state.settings().version < ADMISSIONS_VERSION {
-            Self::OldClusterVersion
+        } else if !state.has_minimum_version() {
+            Self::NoClusterVersion
         } else if state.lanes().iter().any(|lane| waits_for(lane, id)) {
             Self::NoLaneQuorum
         } else {
@@ -60,7 +60,9 @@ impl AdmissionWait {
     /// Continues the words "the empty data directory waits".
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::OldClusterVersion => "for cluster version 3",
+            Self::NoClusterVersion => {
+                "until the cluster has finished its first start or its upgrade"
+            }
             Self::FormerRuns => "while another broker with its number runs",
             Self::NoMetadataQuorum => "because the metadata has no quorum without the former one",
             Self::NoLaneQuorum => "because a lane has no quorum without the former one",
@@ -72,8 +74,8 @@ impl AdmissionWait {
 
     pub const fn advice(self) -> &'static str {
         match self {
-            Self::OldClusterVersion => {
-                "run `corelog cluster upgrade`, or replace the broker by one with a new number"
+            Self::NoClusterVersion => {
+                "start all brokers, and run `corelog cluster upgrade`; or give this one a new number"
             }
             Self::FormerRuns => "give this broker another number, or stop the other one",
             Self::NoMetadataQuorum => {
@@ -135,9 +137,10 @@ pub(super) fn command(
             && cluster.failover.brokers.is_unreachable_for(id, SILENCE_MIN, cluster.now)
             && state.lanes().iter().all(is_unneeded)
     };
-    match is_possible && state.settings().version >= ADMISSIONS_VERSION {
-        true => Ok(Command::BrokerAdmit { id, incarnation }),
-        false => Err(Outcome::Invalid),
+    if is_possible && state.has_minimum_version() {
+        Ok(Command::BrokerAdmit { id, incarnation })
+    } else {
+        Err(Outcome::Invalid)
     }
 }
 

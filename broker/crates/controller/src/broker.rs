@@ -46,7 +46,7 @@ pub struct BrokerRecord {
     pub age: u32,
     /// The highest cluster version that its program supports.
     pub cluster_version: u16,
-    /// Empty before cluster version 3.
+    /// Empty in the first registration of a new broker.
     pub options: BrokerOptions,
 }
 

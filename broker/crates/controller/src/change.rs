@@ -23,12 +23,12 @@
 //! tag 20 GroupAlter:    group, count u32, count x edit
 //! tag 21 TopicCreate beside another: as tag 1, then that topic u32, has_creator u8, and the creator
 //! tags 30 to 34:        check_only u8, then the fields of SetReplicas, MoveReplica, Erase, SetCopyRate and Upgrade
-//! tag 40 Charged:       account, tag u8 (1, 3, 11, 15, 18, 20, 21 or 41), the fields of that tag; from cluster version 3 on
-//! tag 41 InLanes:       count u32, count x lane u32, tag u8 (1, 3 or 15), the fields of that tag; from cluster version 3 on
-//! tag 45:               as tag 19, then count u32, count x mark u64; from cluster version 3 on
-//! tag 55 BrokerAdmit:   broker u32, incarnation u64, accepts_loss u8; from cluster version 3 on
-//! tag 60 PauseHealing:  check_only u8, is_paused u8; from cluster version 3 on
-//! tag 65 Bucket:        a change, see `bucket.rs`; from cluster version 3 on
+//! tag 40 Charged:       account, tag u8 (1, 3, 11, 15, 18, 20, 21 or 41), the fields of that tag
+//! tag 41 InLanes:       count u32, count x lane u32, tag u8 (1, 3 or 15), the fields of that tag
+//! tag 45:               as tag 19, then count u32, count x mark u64
+//! tag 55 BrokerAdmit:   broker u32, incarnation u64, accepts_loss u8
+//! tag 60 PauseHealing:  check_only u8, is_paused u8
+//! tag 65 Bucket:        a change, see `bucket.rs`
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
 //!           13 refused change of access, with its reason as u8, 14 share used up, 15 protected

@@ -31,12 +31,12 @@
 //! tag 30 SetReplicas:       count u8
 //! tag 31 SetCopyRate:       bytes per second u64
 //! tag 32 Upgrade:           version u16
-//! tag 40 Charged:           account, tag u8 (2, 4, 23 or 25), the fields of that tag    from cluster version 3 on
-//! tag 45 TopicMarkQueues:   topic u32, digest u32, count u32, count x mark u64    from cluster version 3 on
-//! tag 50 SetCertificateNaming: naming                          from cluster version 3 on
-//! tag 55 BrokerAdmit:       broker u32, incarnation u64        from cluster version 3 on
-//! tag 60 PauseHealing:      is_paused u8                        from cluster version 3 on
-//! tag 65 Bucket:            a change, see `bucket.rs`           from cluster version 3 on
+//! tag 40 Charged:           account, tag u8 (2, 4, 23 or 25), the fields of that tag
+//! tag 45 TopicMarkQueues:   topic u32, digest u32, count u32, count x mark u64
+//! tag 50 SetCertificateNaming: naming
+//! tag 55 BrokerAdmit:       broker u32, incarnation u64
+//! tag 60 PauseHealing:      is_paused u8
+//! tag 65 Bucket:            a change, see `bucket.rs`
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -44,7 +44,7 @@
 //! set:      count u8, count x (broker u32, directory u16)
 //! position: epoch u64, end u64
 //! broker:   id u32, incarnation u64, life u64, address, rack, kafka, shards u16, count u8, count x directory u16,
-//!           age u32, cluster version u16. From cluster version 3 on, its highest bit says that options follow
+//!           age u32, cluster version u16. Its highest bit says that options follow
 //! options:  0 u8, or 1 u8 and the name as host:port | 0 u8, or 1 u8 and the naming: the text of `tls.principal`
 //!           | count u32, count x (listener, address) | count u32, count x (listener, kafka)
 //! kafka:    0 u8   or   layout u8 (1: a node per broker, 2: per shard), host, port u16

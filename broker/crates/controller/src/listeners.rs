@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 
 use corelog_base::codec::{DecodeError, Field, Reader, Writer};
 use corelog_base::io::connection::ListenerName;
-use corelog_base::limits::BROKER_OPTIONS_VERSION;
 use corelog_protocol::ids::BrokerId;
 
 use crate::nodes::{KafkaEndpoint, Node};
@@ -39,13 +38,10 @@ impl View {
 
     /// Whether this broker has yet to register one of its further Kafka listeners. In a new cluster that takes a moment.
     pub fn awaits_own_listener(&self, listener: ListenerName) -> bool {
-        let state = self.state();
-        let can_register =
-            state.lanes().is_empty() || state.settings().version >= BROKER_OPTIONS_VERSION;
         let is_registered = self
             .broker_or_single(self.me())
             .is_some_and(|own| own.options.listeners.kafka.contains_key(&listener));
-        listener != ListenerName::MAIN && can_register && !is_registered
+        listener != ListenerName::MAIN && !is_registered
     }
 
     /// The address of a broker for the native clients of this listener. `None`: they get its main address.

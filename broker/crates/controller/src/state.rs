@@ -15,7 +15,7 @@ mod shares;
 
 use std::sync::Arc;
 
-use corelog_base::limits::{BUCKET_VERSION, CONFIG_BYTES_MAX, PARTITIONS_MAX, TOPICS_MAX};
+use corelog_base::limits::{CONFIG_BYTES_MAX, PARTITIONS_MAX, TOPICS_MAX};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, TopicId};
 use corelog_protocol::message::FailedPrecondition;
 use rpds::RedBlackTreeMapSync;
@@ -461,7 +461,7 @@ impl State {
 
     fn change_bucket(&mut self, change: &BucketChange) -> Outcome {
         let changed = BucketRecord::changed(self.bucket(), change, self.version);
-        let Some(record) = changed.filter(|_| self.settings.version >= BUCKET_VERSION) else {
+        let Some(record) = changed else {
             return Outcome::Invalid;
         };
         self.bucket = Some(Arc::new(record));

@@ -8,7 +8,7 @@
 //! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | token u64 | fields
 //! tag 1 request
 //! tag 3 reply: count u32, count x broker u32 | count u32, count x progress | count u32, count x load | use of the disks, see `usage.rs`
-//!              | from cluster version 3 on, healing: state u8, replicas lost u32, wait ms u64
+//!              | if known, healing: state u8, replicas lost u32, wait ms u64
 //! tag 4 query for the applied version, tag 5 its report: version u64          see `AppliedMessage`; the token is 0
 //! progress: lane u32, epoch u64, end u64, count u32, count x (broker u32, durable u64, is it caught up u8)
 //! load: lane u32, epoch u64; per second: bytes received u64, records received u64, bytes served u64, requests u64
@@ -32,7 +32,7 @@ pub struct ReplicationStatus {
     /// Loads of these lanes as far as measured, sorted by lane.
     pub loads: Vec<LaneLoad>,
     pub usage: Usage,
-    /// `None` before cluster version 3.
+    /// `None` until a new cluster has its first lanes.
     pub healing: Option<HealingStatus>,
 }
 

@@ -4,10 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use corelog_base::limits::{
-    OWN_TOPIC_CONFIGS_VERSION, PRODUCER_OWNERS_VERSION, RELAYED_GROUPS_VERSION,
-    TRANSACTIONS_VERSION,
-};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, PartitionId, ShardId, TopicId};
 
 use super::access::AccessTable;
@@ -149,26 +145,6 @@ impl View {
     #[inline]
     pub fn security_version(&self) -> u64 {
         self.state.security_version()
-    }
-
-    /// Whether the cluster's version allows transactions.
-    pub fn has_transactions(&self) -> bool {
-        self.state.settings().version >= TRANSACTIONS_VERSION
-    }
-
-    /// Whether all brokers can read the owners of producer ids and transactional ids.
-    pub fn has_producer_owners(&self) -> bool {
-        self.state.settings().version >= PRODUCER_OWNERS_VERSION
-    }
-
-    /// Whether all brokers can read the topic configs that Kafka lacks.
-    pub fn has_own_topic_configs(&self) -> bool {
-        self.state.settings().version >= OWN_TOPIC_CONFIGS_VERSION
-    }
-
-    /// Whether all brokers take a relayed request about a group.
-    pub fn relays_group_requests(&self) -> bool {
-        self.state.settings().version >= RELAYED_GROUPS_VERSION
     }
 
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {

@@ -54,10 +54,6 @@ fn waiting_naming(state: &State, own: Option<&CertificateNaming>) -> Option<Foun
     let refusal =
         state.check_agreement(waiting).and_then(|()| state.check_naming(waiting)).err()?;
     let (reason, advice) = match refusal {
-        NamingRefusal::UpgradeRequired => (
-            "it needs cluster version 3".into(),
-            "upgrade all brokers, then run `corelog cluster upgrade`",
-        ),
         NamingRefusal::Disagreement(broker) => (
             format!("broker {broker} has another one"),
             "give all brokers the same `tls.principal`, and restart them",

@@ -326,15 +326,6 @@ fn check_producers(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
             );
             round.add(Condition::TransactionStuck, topic, summary, &advice);
         }
-        Fault::LaneFullOfTransactions { lane } => {
-            let summary = format!(
-                "lane {} holds up the transactions of some topics until it has purged aborted ones",
-                lane.0
-            );
-            let advice = "bring back all replicas of the lane, resume the cleaner if it is \
-                paused, and find the program that aborts with `corelog transaction list --all`";
-            round.add(Condition::TransactionStuck, format!("lane {}", lane.0), summary, advice);
-        }
         _ => check_group(round, id, fault),
     }
 }

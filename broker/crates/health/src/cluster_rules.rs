@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::ADMISSIONS_VERSION;
 use corelog_controller::admission::AdmissionWait;
 use corelog_controller::state::Share;
 use corelog_controller::{LaneRecord, replicas_possible};
@@ -218,19 +217,12 @@ fn replacement(round: &Round<'_>, id: BrokerId) -> Option<String> {
             "remove it with `corelog cluster remove {id}`, since it has no replicas"
         ));
     }
-    Some(match lanes.all(has_spare_broker) {
-        true => {
-            format!(
-                "copy its replicas to the other brokers, and remove it for good, with `corelog cluster remove {id}`"
-            )
-        }
-        false if state.settings().version >= ADMISSIONS_VERSION => {
-            "start it with an empty data directory".into()
-        }
-        false => format!(
-            "start a new broker with `join = true`, and then run `corelog cluster remove {id} --onto NEW`"
-        ),
-    })
+    if !lanes.all(has_spare_broker) {
+        return Some("start it with an empty data directory".into());
+    }
+    Some(format!(
+        "copy its replicas to the other brokers, and remove it for good, with `corelog cluster remove {id}`"
+    ))
 }
 
 /// The members of each quorum: the metadata's voters, then each lane's replicas.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use corelog_base::limits::BROKER_OPTIONS_VERSION;
 use corelog_controller::BrokerRecord;
 use corelog_controller::listeners::Listeners;
 
@@ -15,14 +14,6 @@ pub fn apply(round: &mut Round<'_>) {
     let state = facts.view.state();
     if facts.membership != Membership::Member || state.brokers().nth(1).is_none() {
         return;
-    }
-
-    let has_further = facts.own_record.options.listeners != Listeners::default();
-    if has_further && state.settings().version < BROKER_OPTIONS_VERSION {
-        let summary =
-            "further listeners need cluster version 3: their clients are told the main addresses";
-        let advice = "upgrade all brokers, then run `corelog cluster upgrade`";
-        round.add(Condition::ListenerMissing, "", summary.into(), advice);
     }
 
     let all: BTreeSet<String> = state.brokers().flat_map(listeners_of).collect();

@@ -140,12 +140,12 @@ pub enum Fault {
         topic: Box<str>,
         index: u32,
     },
-    /// A lane has evicted a producer of this account early. Needs cluster version 3.
+    /// A lane has evicted a producer of this account early.
     ProducersOfAccountEvicted {
         lane: LaneId,
         account: Box<str>,
     },
-    /// An account has nearly used its share of the lane's table of transactions. Needs cluster version 3.
+    /// An account has nearly used its share of the lane's table of transactions.
     TransactionsCrowd {
         lane: LaneId,
         account: Box<str>,
@@ -153,14 +153,10 @@ pub enum Fault {
         topic: Box<str>,
         cause: CrowdingCause,
     },
-    /// A lane's table of transactions is nearly full. Replaces `TransactionsCrowd` before cluster version 3.
-    LaneFullOfTransactions {
-        lane: LaneId,
-    },
     GroupStuck {
         name: Box<str>,
     },
-    /// Members have subscribed to partitions that no member has owned for a session timeout. Needs cluster version 3.
+    /// Members have subscribed to partitions that no member has owned for a session timeout.
     GroupUnowned {
         name: Box<str>,
         partitions: u32,
@@ -193,7 +189,7 @@ pub enum Fault {
         topic: Box<str>,
         index: u32,
     },
-    /// A worker of a queue has failed so many different records in a row. Since cluster version 3.
+    /// A worker of a queue has failed so many different records in a row.
     WorkerFailing {
         name: Box<str>,
         topic: Box<str>,
@@ -405,7 +401,6 @@ variants!(Fault {
     42 => AuditDropped { dropped, unstored },
     43 => OpenFilesScarce { files, files_max },
     50 => TransactionOverdue { producer, topic, index },
-    51 => LaneFullOfTransactions { lane },
     52 => TransactionsCrowd { lane, account, topic, cause },
     53 => ProducersOfAccountEvicted { lane, account },
 });

@@ -22,14 +22,10 @@ impl Operation for ShowHealing {
                 let summary = "a single broker has no other copy to heal from".into();
                 Ok(Healing { summary, ..Healing::of(off, &status) })
             }
-            None if status.brokers.iter().any(|broker| broker.is_alive.is_none()) => {
+            None => {
                 let message =
                     "the controller cannot be reached, so the state of healing is unknown";
                 Err(ErrorKind::Unreachable.error(message, "see `corelog cluster status`"))
-            }
-            None => {
-                let message = "this cluster does not heal yet: that needs cluster version 3";
-                Err(ErrorKind::Refused.error(message, "run `corelog cluster upgrade`"))
             }
         }
     }

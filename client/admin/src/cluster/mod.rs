@@ -93,7 +93,7 @@ results! {
         me: u32 = status.me.0,
         cluster_version: u16 = status.cluster_version,
         replicas_wanted: u8 = status.replicas_wanted,
-        /// Absent without a cluster, before cluster version 3, or if the controller could not be asked.
+        /// Absent without a cluster, or if the controller could not be asked.
         healing: Option<Healing> = status.healing.map(|healing| Healing::of(healing, status)),
         metadata_leader: Option<u32> = status.metadata_leader.map(|id| id.0),
         voters: Vec<u32> = numbers(&status.voters),

@@ -63,7 +63,7 @@ impl AsyncClient {
     ///
     /// # Errors
     /// - [`Error::InvalidArgument`] if the id or the timeout is out of bounds.
-    /// - A refusal with `UpgradeRequired` before `corelog cluster upgrade`, or with `AccessDenied` without Write on the id.
+    /// - A refusal with `AccessDenied` without Write on the id.
     /// - The reason for which the coordinator did not answer within the client's delivery timeout.
     pub async fn transactional(
         &self,

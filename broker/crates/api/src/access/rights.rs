@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use corelog_base::limits::ACCOUNTS_VERSION;
 use corelog_controller::{Change, State};
 use corelog_protocol::access::{self, CLUSTER_NAME, Operation, ResourceKind};
 use corelog_protocol::ids::PartitionId;
@@ -74,7 +73,7 @@ impl<'a> Rights<'a> {
             Subject::User { .. } => self.on_cluster(Operation::Alter),
             Subject::Unauthenticated | Subject::Unsecured(_) => false,
         };
-        if is_admin || self.metadata.settings().version < ACCOUNTS_VERSION {
+        if is_admin {
             return change;
         }
         Change::Charged { account: self.subject.account(), change: Box::new(change) }

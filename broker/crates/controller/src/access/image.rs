@@ -5,7 +5,7 @@
 //! count u32, count x (name, count u32, count x credential)
 //! count u32, count x membership | count u32, count x rule
 //! count u32, count x quota | count u32, count x (creator, count u32, count x topic u32)
-//! naming of certificates, as a text        only if there is one; from cluster version 3 on
+//! naming of certificates, as a text        only if there is one
 //! credential: id u64, mechanism u8, iterations u32, salt, stored key, server key, valid until i64
 //! ```
 //! `corelog_base::codec` has the encodings of rules, memberships and verifiers.

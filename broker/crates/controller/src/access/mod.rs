@@ -42,7 +42,7 @@ pub struct AccessTable {
     quotas: RedBlackTreeMapSync<QuotaEntity, Arc<Vec<Quota>>>,
     /// The existing topics that each principal has created, sorted and never empty.
     created: RedBlackTreeMapSync<Principal, Arc<Vec<TopicId>>>,
-    /// `None` until a broker with `tls.client_ca` has run in cluster version 3.
+    /// `None` until a broker with `tls.client_ca` has run.
     naming: Option<CertificateNaming>,
     /// Size of all entries in an image.
     stored_bytes: usize,

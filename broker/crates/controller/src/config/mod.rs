@@ -84,10 +84,6 @@ impl ConfigEdit {
         }
         Self { action: ConfigAction::Set, value: retention_text(retention_ms), ..self }
     }
-
-    pub fn key(&self) -> ConfigKey {
-        self.key
-    }
 }
 
 impl TopicConfigs {

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use corelog_base::codec::fields;
-use corelog_base::limits::ADMISSIONS_VERSION;
 use corelog_protocol::ids::{BrokerId, Incarnation, LaneId};
 
 use super::{Outcome, State};
@@ -54,7 +53,7 @@ impl State {
         if known == Some(incarnation) {
             return Outcome::Applied;
         }
-        if self.settings.version < ADMISSIONS_VERSION || known.is_none() && !self.is_removed(id) {
+        if !self.has_minimum_version() || known.is_none() && !self.is_removed(id) {
             return Outcome::Invalid;
         }
 

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use corelog_base::limits::{CLUSTER_VERSION_MIN, TRANSACTIONS_VERSION};
+use corelog_base::limits::CLUSTER_VERSION_MIN;
 use corelog_protocol::ids::{BrokerId, LaneId};
-use corelog_protocol::message::{FailedPrecondition, TRANSACTIONS_TOPIC};
+use corelog_protocol::message::FailedPrecondition;
 
 use super::{Outcome, State};
 use crate::Command;
@@ -149,11 +149,6 @@ impl State {
     /// # Errors
     /// The precondition that fails.
     pub fn check_upgrade(&self, version: u16) -> Result<(), FailedPrecondition> {
-        let brings_transactions =
-            self.settings.version < TRANSACTIONS_VERSION && version >= TRANSACTIONS_VERSION;
-        if brings_transactions && self.topic(TRANSACTIONS_TOPIC).is_some() {
-            return Err(FailedPrecondition::ReservedTopicExists);
-        }
         self.brokers.iter().try_for_each(|broker| broker.check_supports(version))
     }
 
@@ -303,15 +298,6 @@ pub(super) mod tests {
         state.apply(&upgrade(1));
         assert_eq!(state.settings().version, 2);
         assert_eq!(State::from_image(&state.image()), Ok(state));
-    }
-
-    #[test]
-    fn upgrade_does_not_turn_a_topic_of_a_user_into_a_journal() {
-        let mut state = cluster(3);
-        let settings = crate::topic::TopicSettings::unlimited(1);
-        state.apply(&state.topic_create(TRANSACTIONS_TOPIC, settings).expect("a new name"));
-        let refused = Outcome::PreconditionFailed(FailedPrecondition::ReservedTopicExists);
-        assert_eq!(state.apply(&Command::Upgrade { version: 2 }), refused);
     }
 
     #[test]

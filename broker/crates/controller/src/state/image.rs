@@ -42,13 +42,13 @@ const IMAGE_TAG: u8 = 0x49;
 const WITH_ACCESS: u8 = 1;
 /// Added to the tag if a group has configs.
 const WITH_GROUPS: u8 = 2;
-/// Added to the tag if a topic or a group counts for an account. That needs cluster version 3.
+/// Added to the tag if a topic or a group counts for an account.
 const WITH_HOLDERS: u8 = 4;
-/// Added to the tag while healing is paused. That needs cluster version 3.
+/// Added to the tag while healing is paused.
 const HEALING_PAUSED: u8 = 8;
-/// Added to the tag if empty data directories have taken the place of a broker's former ones. That needs cluster version 3.
+/// Added to the tag if empty data directories have taken the place of a broker's former ones.
 const WITH_ADMISSIONS: u8 = 16;
-/// Added to the tag if the cluster has a bucket. That needs cluster version 3.
+/// Added to the tag if the cluster has a bucket.
 const WITH_BUCKET: u8 = 32;
 
 /// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.

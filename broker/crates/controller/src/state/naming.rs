@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 
-use corelog_base::limits::BROKER_OPTIONS_VERSION;
 use corelog_protocol::access::{Permission, Principal};
 use corelog_protocol::ids::BrokerId;
 
@@ -18,7 +17,6 @@ use crate::{BrokerRecord, Command};
 /// Why a broker's `tls.principal` is not in force.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NamingRefusal {
-    UpgradeRequired,
     /// This broker has another setting.
     Disagreement(BrokerId),
     /// A Deny holds for this principal, and its certificates might get another one.
@@ -41,8 +39,7 @@ impl State {
     /// Whether a rule for this principal can match a client. The setting of this broker counts even before it is in force,
     /// so that an operator can add the new rules first.
     pub fn can_match(&self, principal: &Principal, own: Option<&CertificateNaming>) -> bool {
-        let coming = own.filter(|_| self.settings.version >= BROKER_OPTIONS_VERSION);
-        let mut namings = self.certificate_naming(own).into_iter().chain(coming);
+        let mut namings = self.certificate_naming(own).into_iter().chain(own);
         principal.certificate_name().is_none() || namings.any(|naming| naming.may_yield(principal))
     }
 
@@ -50,7 +47,8 @@ impl State {
     pub fn naming_command(&self, single: Option<&BrokerRecord>) -> Option<Command> {
         let mut brokers = single.into_iter().chain(self.brokers());
         let naming = brokers.find_map(|broker| broker.options.naming.as_ref())?;
-        let is_due = self.access.is_initialized()
+        let is_due = !self.is_too_old()
+            && self.access.is_initialized()
             && self.access.naming() != Some(naming)
             && (single.is_some() || self.check_agreement(naming).is_ok())
             && self.check_naming(naming).is_ok();
@@ -73,12 +71,8 @@ impl State {
     /// Checks that this naming may replace the present one.
     ///
     /// # Errors
-    /// The cluster version is too low, or a Deny would be void.
+    /// A Deny would be void.
     pub fn check_naming(&self, next: &CertificateNaming) -> Result<(), NamingRefusal> {
-        if self.settings.version < BROKER_OPTIONS_VERSION {
-            return Err(NamingRefusal::UpgradeRequired);
-        }
-
         let former = match (self.access.naming(), next) {
             (Some(stored), _) => vec![stored],
             // The metadata does not tell which of the two the brokers have used so far.
@@ -117,28 +111,25 @@ mod tests {
 
     use super::*;
 
-    fn secured(version: u16) -> State {
+    fn secured() -> State {
         let verifier = Verifier::from_password(Mechanism::Sha256, b"secret", b"salt", 4096);
         let verifiers = vec![PasswordVerifier { mechanism: Mechanism::Sha256, verifier }];
         let mut state = State::default();
         state.apply(&Command::FirstAdmin { name: "admin".into(), verifiers });
-        state.apply(&Command::Upgrade { version });
         state
     }
 
     #[test]
-    fn mapping_rules_name_no_certificate_before_the_upgrade() {
+    fn mapping_rules_name_no_certificate_before_they_are_stored() {
         let whole: CertificateNaming = "DEFAULT".parse().unwrap();
         let subject = Principal::certificate("O=acme,CN=shop").unwrap();
         let mut single = BrokerRecord::for_test(BrokerId(1), 1);
         single.options.naming = Some(whole.clone());
 
-        let mut state = secured(2);
-        assert_eq!(state.naming_command(Some(&single)), None);
+        let mut state = secured();
         assert_eq!(state.certificate_naming(Some(&whole)), None);
-        assert!(!state.can_match(&subject, Some(&whole)));
+        assert!(state.can_match(&subject, Some(&whole)));
 
-        state.apply(&Command::Upgrade { version: 3 });
         state.apply(&state.naming_command(Some(&single)).expect("it is due"));
         assert_eq!(state.certificate_naming(None), Some(&whole));
         assert_eq!(State::from_image(&state.image()), Ok(state));
@@ -154,7 +145,7 @@ mod tests {
         let deny = Rule { permission: Permission::Deny, ..allow };
         let edits = vec![AccessEdit::AddRule(deny), AccessEdit::AddMember(membership)];
 
-        let mut state = secured(3);
+        let mut state = secured();
         state.apply(&Command::SetCertificateNaming { naming: CertificateNaming::CommonName });
         state.apply(&Command::Access { now: Wall(0), edits });
         assert_eq!(

@@ -340,7 +340,7 @@ impl GroupHandler<'_> {
     /// The number of partitions that a member can own, if they are among `wanted`.
     fn partitions_max(&self, id: &str, wanted: &[PartitionId]) -> usize {
         let Some(member) = self.group.members.get(id) else { return 0 };
-        if wanted.len() <= SMALL_ASSIGNMENT_PARTITIONS_MAX || !self.cx.allows_large_members() {
+        if wanted.len() <= SMALL_ASSIGNMENT_PARTITIONS_MAX {
             return SMALL_ASSIGNMENT_PARTITIONS_MAX;
         }
         if member.registration.kafka.is_some() {

@@ -106,8 +106,6 @@ const PAGE: usize = 200;
 const SWEPT_GROUPS: usize = 16;
 /// Classic groups with a passed deadline that one sweep looks at.
 const DUE_GROUPS_MAX: usize = 64;
-/// The first cluster version with large subscriptions and assignments.
-const LARGE_MEMBERS_VERSION: u16 = 3;
 
 // One member may read the whole cluster.
 const _: () = assert!(SUBSCRIPTION_TOPICS_MAX >= TOPICS_MAX);
@@ -153,11 +151,6 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Whether all brokers know large subscriptions, large assignments, and the health's report of unowned partitions.
-    pub fn allows_large_members(&self) -> bool {
-        self.metadata.settings().version >= LARGE_MEMBERS_VERSION
-    }
-
     fn rights(&self) -> Rights<'_> {
         Rights::new(self.subject, self.metadata)
     }

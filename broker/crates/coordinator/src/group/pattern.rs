@@ -8,7 +8,7 @@ use super::budget::WorkBudget;
 /// characters or 4,000 classes, where `x{64}` counts 64 times.
 const PROGRAM_BYTES_LIMITS: [usize; 6] =
     [1 << 10, 3 << 10, 12 << 10, 32 << 10, 96 << 10, 256 << 10];
-/// The largest program that a broker of cluster version 2 compiles.
+/// The largest program that is compiled although the budget of the step is spent.
 const SMALL_PROGRAM_BYTES_MAX: usize = 12 << 10;
 const HEAP_BYTES_MAX: usize = 2 << 20;
 /// Cost of compiling, for each byte of the program and of the text.
@@ -33,7 +33,7 @@ impl Pattern {
         pattern.filter(|pattern| pattern.heap_bytes() <= HEAP_BYTES_MAX)
     }
 
-    /// Whether the text is valid, and brokers of every version can compile it.
+    /// Whether the text is valid, and cheap to compile.
     pub fn is_small(text: &str, budget: &WorkBudget) -> bool {
         budget.spend(text.len() * TEXT_BYTE_UNITS + SMALL_PROGRAM_BYTES_MAX * PROGRAM_BYTE_UNITS);
         build(text, SMALL_PROGRAM_BYTES_MAX).is_some()

@@ -17,12 +17,11 @@
 //! tag 9 ShareTopic:    topic u32, is_used u8
 //! tag 10 Staged:       producer u64, then as tag 6
 //! tag 11 Unstaged:     producer u64, partition u32
-//! tag 12 SubscriptionPart: position u32, bytes; see `subscriptions.rs`. This tag and the next need cluster version 3.
+//! tag 12 SubscriptionPart: position u32, bytes; see `subscriptions.rs`.
 //!                      All parts together: crc32c u32 | format u8 = 1 | 0 u8 | 0 u16 | pattern, count u32, count x topic
 //! tag 13 LargeMember:  as tag 8 with an empty subscription (subject 1: no key), then the id of a member that has the
 //!                      subscription. An empty id stands for the parts before this record.
 //! tag 14 Account:      u8 (0 unknown, 1 reserve, 2 user, 3 application), then a principal, or an address and a name.
-//!                      Needs cluster version 3.
 //! tag 16 ImagePart:    position u32, length of the image u32, bytes; see `classic/image.rs`
 //! tag 17 MemberRemoved of a classic group: id
 //! ```

@@ -11,7 +11,6 @@
 //! An offset that replaces one of the same size needs no room, and no offset is ever dropped to make room.
 
 use corelog_base::account::{Account, Charge, Ledger, Use};
-use corelog_base::limits::ACCOUNTS_VERSION;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::CommittedOffset;
 
@@ -92,10 +91,11 @@ impl GroupHandler<'_> {
                 && self.group.charged_bytes() <= self.cx.stored.room(account)
     }
 
-    /// Writes the group's account if it has changed. An older cluster keeps it only in memory.
+    /// Writes the group's account if it has changed.
     pub fn store_account(&mut self) {
-        let can_store = self.cx.may_grow && self.cx.metadata.settings().version >= ACCOUNTS_VERSION;
-        if can_store && !self.group.is_void() && *self.group.account() != self.group.stored_account
+        if self.cx.may_grow
+            && !self.group.is_void()
+            && *self.group.account() != self.group.stored_account
         {
             self.write(Record::Account(self.group.account().clone()));
         }

@@ -64,18 +64,13 @@ fn group_passes_to_its_next_consumer_but_not_to_a_tool_and_keeps_its_account_in_
 }
 
 #[test]
-fn older_cluster_charges_the_account_and_stores_it_after_the_upgrade() {
+fn group_without_an_account_stores_that_of_its_next_consumer() {
     let mut scene = Scene::new();
-    scene.subject = at_host(1);
-    let record = Record::Account(at_host(1).account());
     scene.ask(commit("g", 1)).unwrap();
-    assert!(scene.coordinator.continue_snapshot(&mut scene.journal));
-    assert!(scene.stored.held_by(&at_host(1).account()) > 0);
-    assert!(!scene.take_records().contains(&record));
 
-    scene.metadata.apply(&Command::Upgrade { version: corelog_base::limits::ACCOUNTS_VERSION });
+    scene.subject = at_host(1);
     scene.ask(commit("g", 1)).unwrap();
-    assert!(scene.take_records().contains(&record));
+    assert!(scene.take_records().contains(&Record::Account(at_host(1).account())));
 }
 
 #[test]

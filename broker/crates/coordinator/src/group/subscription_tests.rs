@@ -37,7 +37,6 @@ fn continue_waiting(coordinator: &mut Coordinator, cx: &Context<'_>, journal: &m
 impl Scene {
     pub fn with_topics(count: usize, partitions: u32) -> Self {
         let mut scene = Self::new();
-        scene.metadata.apply(&Command::Upgrade { version: LARGE_MEMBERS_VERSION });
         (0..count).for_each(|number| scene.create_topic(&name(number), partitions));
         scene
     }
@@ -180,12 +179,10 @@ fn account_with_many_waiting_groups_gets_no_more_turns_than_another() {
 }
 
 #[test]
-fn large_subscriptions_work_from_cluster_version_3_on() {
+fn large_subscription_gets_its_partitions_and_is_cut_in_a_description() {
     let many: Vec<_> = (0..100).map(|number| format!("(^{}.*)", name(number))).collect();
     let counted = r"(^tenant\.[\w-]{1,64}\.\w{1,64})";
     for mut reader in [matching("a", counted), matching("a", &many.join("|")), listing("a", 400)] {
-        assert_eq!(Scene::new().beat(&mut reader), Err(ErrorCode::LimitReached));
-
         let mut scene = Scene::with_topics(20, 1);
         scene.beat_around_turns(&mut reader);
         assert_eq!(owned(&reader).len(), 20);
@@ -260,7 +257,7 @@ fn kafka_members_get_13000_partitions_and_list_3000_topics() {
 }
 
 #[test]
-fn partitions_that_an_old_client_cannot_take_are_shown_and_are_a_problem() {
+fn partitions_that_a_client_cannot_take_are_shown_and_are_a_problem() {
     let mut scene = Scene::with_topics(2, 6_500);
     let mut reader = GroupHeartbeat { session_timeout_ms: 100_000, ..listing("a", 2) };
     scene.beat(&mut reader).unwrap();

@@ -30,10 +30,6 @@ const NAME_BYTES: usize = 48;
 
 pub const INVALID_PATTERN: GroupError =
     GroupError::new(ErrorCode::InvalidConfig, "the topic pattern is invalid or too complex");
-const NEEDS_UPGRADE: GroupError = GroupError::new(
-    ErrorCode::LimitReached,
-    "a subscription of this size needs cluster version 3: run `corelog cluster upgrade`",
-);
 const BUSY: GroupError = GroupError::new(
     ErrorCode::Recovering,
     "the coordinator is busy with other subscriptions: try again",
@@ -137,7 +133,7 @@ impl GroupHandler<'_> {
     /// Checks a subscription that a member wants.
     pub fn admit_subscription(&self, subscription: &Subscription) -> Result<(), GroupError> {
         let pattern = &subscription.pattern;
-        let mut is_small = subscription.is_small();
+        let is_small = subscription.is_small();
         let is_known = pattern.is_empty()
             || self.group.subscriptions.iter().any(|other| other.pattern == *pattern);
 
@@ -147,11 +143,8 @@ impl GroupHandler<'_> {
                 return Err(BUSY);
             }
             Pattern::compile(pattern, &self.cx.budget).ok_or(INVALID_PATTERN)?;
-            is_small = false;
         }
-
-        // The next coordinator may be an older broker.
-        if is_small || self.cx.allows_large_members() { Ok(()) } else { Err(NEEDS_UPGRADE) }
+        Ok(())
     }
 
     /// Adds a member or changes it, and queues its records for the log.

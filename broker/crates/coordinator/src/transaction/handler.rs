@@ -110,8 +110,7 @@ impl IdHandler<'_, '_> {
         if let Some(charge) = &mut self.id.charge {
             charge.transfer(account);
         }
-        self.id.state.owner =
-            if self.cx.stores_owners { account.clone() } else { Account::Unknown };
+        self.id.state.owner = account.clone();
     }
 
     /// `loaded_at`: when this coordinator began to serve.

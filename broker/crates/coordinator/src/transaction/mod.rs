@@ -69,8 +69,6 @@ pub struct Context<'a> {
     pub idle_ms_max: i64,
     /// The shard's stored state, in bytes.
     pub stored: &'a Ledger,
-    /// Whether the cluster version allows owners in records and messages.
-    pub stores_owners: bool,
 }
 
 /// Transactions that were decided.
@@ -633,4 +631,36 @@ fn producers_of(state: &IdState) -> impl Iterator<Item = ProducerId> {
 
 fn bytes_of(name: &str, state: &IdState) -> usize {
     ID_BYTES + name.len() + state.lane_count() * size_of::<(LaneId, PartitionId)>()
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_protocol::access::Principal;
+
+    use super::*;
+
+    #[test]
+    fn id_without_an_owner_goes_to_the_user_that_ends_its_next_transaction() {
+        let mut cx = Context {
+            now: Now { monotonic: Monotonic(1), wall: Wall(1) },
+            metadata: &State::default(),
+            journal: &mut Journal::default(),
+            committed_end: Offset(0),
+            random: &mut Random::new(1),
+            counts: &mut Counts::default(),
+            epoch_max: 100,
+            idle_ms_max: 60_000,
+            stored: &Ledger::new(96 << 20),
+        };
+        let mut coordinator = Coordinator::default();
+        let request = |action| Coordination { id: "shop".into(), action, connected_at: None };
+        let init = Action::Init { timeout_ms: 1_000, current: None };
+        coordinator.handle(&mut cx, &request(init), &Account::Unknown).unwrap();
+
+        let user = Account::User(Principal::user("shop").unwrap());
+        let producer = coordinator.ids["shop"].state.producer;
+        let end = Action::End { producer, outcome: TransactionOutcome::Abort, raises_epoch: true };
+        coordinator.handle(&mut cx, &request(end), &user).unwrap();
+        assert_eq!(coordinator.ids["shop"].state.owner, user);
+    }
 }

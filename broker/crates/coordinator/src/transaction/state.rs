@@ -38,7 +38,7 @@ pub struct IdState {
     pub(super) ending: Option<Ending>,
     /// The latest decision, for a request that repeats it.
     pub(super) last_end: Option<LastEnd>,
-    /// The sender of the latest `Init`. No other principal may write under the id. Unknown before cluster version 3.
+    /// The sender of the latest `Init`. No other principal may write under the id. Unknown in a record from before cluster version 3.
     pub(super) owner: Account,
 }
 

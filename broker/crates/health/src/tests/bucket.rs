@@ -12,7 +12,6 @@ impl Rig {
     /// Three brokers that own a bucket, with a restore point of the time 0.
     fn with_bucket() -> Self {
         let mut rig = Self::new(3, 3);
-        rig.apply(&Command::Upgrade { version: corelog_base::limits::BUCKET_VERSION });
 
         let settings = BucketSettings::default();
         rig.change(BucketChange::Attach { url: "s3://b".into(), settings, takes_over: false });

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use corelog_api::kafka_group::{
     ConsumerReply, ConsumerRequest, KafkaGroupReply, KafkaGroupRequest,
 };
-use corelog_api::refusal::{SUBSCRIPTIONS_PENDING, UPGRADE_REQUIRED};
+use corelog_api::refusal::SUBSCRIPTIONS_PENDING;
 use corelog_api::{AdminRequest, Denial, LiveView, Refusal, Reply, Request};
 use corelog_base::io::time::Nanos;
 use corelog_controller::nodes::Node;
@@ -147,9 +147,7 @@ pub(super) async fn find_coordinator(
     let cluster = match request.key_type {
         KEY_GROUP => view_with_coordinator(broker, GROUPS_TOPIC, group_home(first_key)).await,
         KEY_TRANSACTION => {
-            view_with_coordinator(broker, TRANSACTIONS_TOPIC, transaction_home(first_key))
-                .await
-                .and_then(|live| require_transactions(broker, live))
+            view_with_coordinator(broker, TRANSACTIONS_TOPIC, transaction_home(first_key)).await
         }
         KEY_SHARE => {
             let message = "Corelog has no share coordinators: each partition stores its own queues";
@@ -211,17 +209,6 @@ pub(super) async fn find_coordinator(
     FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
 }
 
-fn require_transactions(broker: &Broker, live: LiveView) -> Result<LiveView, GroupFailure> {
-    // Java sends the flexible versions, and shows the message of an unsupported version. librdkafka sends version 2, and
-    // retries for ever unless the authorization has failed.
-    let error = match broker.version() {
-        _ if live.view.has_transactions() => return Ok(live),
-        ..=2 => KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-        _ => KafkaError::UNSUPPORTED_VERSION,
-    };
-    Err(GroupFailure::new(error, UPGRADE_REQUIRED.message))
-}
-
 /// The current metadata. If this home has no leader, waits briefly for the end of its election.
 async fn view_with_coordinator(
     broker: &Broker,
@@ -249,10 +236,9 @@ pub(super) async fn view_with_homes(
     if !has_homes() {
         // The description starts the creation, and is refused meanwhile.
         let describe = TopicDescribe { name: topic.into() };
-        let result = broker.call(AdminRequest::call(describe)).await;
-        let is_coming = !matches!(result, Err(UPGRADE_REQUIRED));
+        _ = broker.call(AdminRequest::call(describe)).await;
         for _ in 0..CREATION_POLLS_MAX {
-            if has_homes() || !is_coming {
+            if has_homes() {
                 break;
             }
             broker.sleep(CREATION_POLL_INTERVAL).await;

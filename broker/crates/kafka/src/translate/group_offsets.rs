@@ -289,7 +289,7 @@ fn member_of(wanted: &OffsetFetchRequestGroup) -> Option<MemberClaim> {
 /// It names no member, and by default accepts offsets that a transaction is about to change.
 fn is_relayed(broker: &Broker, member: &Option<MemberClaim>, requires_stable: bool) -> bool {
     let may_be_admin = broker.client_family().is_librdkafka() && member.is_none();
-    may_be_admin && !requires_stable && broker.view().relays_group_requests()
+    may_be_admin && !requires_stable
 }
 
 /// The error of the group, and that of each partition if the response lists them.

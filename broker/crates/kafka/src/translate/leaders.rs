@@ -69,13 +69,13 @@ pub(super) fn has_missed_coordinator(error: KafkaError) -> bool {
     )
 }
 
-/// Sends a request to the coordinator of its group. `None`: the cluster has no coordinators, or its version is too low.
+/// Sends a request to the coordinator of its group. `None`: the cluster has no coordinators.
 pub(super) async fn call_coordinator(
     broker: &Broker,
     request: GroupRequest,
 ) -> Option<Result<Reply, Refusal>> {
     let view = broker.view();
-    let homes = view.topic(GROUPS_TOPIC).filter(|_| view.relays_group_requests())?;
+    let homes = view.topic(GROUPS_TOPIC)?;
     let home = homes.partition(group_home(request.group()))?;
     call_leaders(broker, &[LeaderRequest::Group { home, request }]).await.pop()
 }

@@ -160,8 +160,7 @@ async fn check_new_topic<'v>(
             (lanes.len() as i32, Some(factor))
         }
     };
-    // Applications must be able to create their topics before `cluster upgrade` too. The factor is not remembered then.
-    if let Some(factor) = factor.filter(|_| view.has_own_topic_configs()) {
+    if let Some(factor) = factor {
         let config = TopicConfig { name: KAFKA_FACTOR_CONFIG.into(), value: factor.to_string() };
         create.configs.push(config);
     }

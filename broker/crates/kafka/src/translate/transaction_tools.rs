@@ -96,8 +96,7 @@ async fn list(
 
     let live =
         confirmed_live_view(broker).await.or(Err(KafkaError::COORDINATOR_LOAD_IN_PROGRESS))?;
-    let Some(homes) = live.view.topic(TRANSACTIONS_TOPIC).filter(|_| live.view.has_transactions())
-    else {
+    let Some(homes) = live.view.topic(TRANSACTIONS_TOPIC) else {
         return Ok(Vec::new());
     };
 

@@ -320,7 +320,6 @@ fn transaction_error(refusal: Refusal, fenced: KafkaError) -> KafkaError {
         }
         ErrorCode::InvalidConfig => KafkaError::INVALID_TRANSACTION_TIMEOUT,
         ErrorCode::TransactionBusy => KafkaError::CONCURRENT_TRANSACTIONS,
-        ErrorCode::UpgradeRequired => KafkaError::NOT_COORDINATOR,
         _ => coordinator_error(refusal),
     }
 }

@@ -19,11 +19,11 @@ use super::upkeep::{Tombstones, UpkeepImage};
 use super::{POSITION_MAX, u32_at};
 
 const VERSION: u32 = 5;
-/// A lane that has had transactions writes this version, which brokers before cluster version 2 cannot read.
+/// A lane that has had transactions writes this version.
 const VERSION_WITH_TRANSACTIONS: u32 = 6;
-/// A lane that knows an owner writes this version. It learns of none before cluster version 3.
+/// A lane that knows an owner writes this version.
 const VERSION_WITH_OWNERS: u32 = 7;
-/// A lane that has had a bucket writes this version. That needs cluster version 3.
+/// A lane that has had a bucket writes this version.
 const VERSION_WITH_TIER: u32 = 8;
 /// Upper bounds for the size of a body, in bytes: fixed part, per partition, and per epoch.
 pub const CHECKPOINT_FIXED_BYTES: usize = 136;

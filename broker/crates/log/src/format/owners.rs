@@ -1,4 +1,4 @@
-//! The owners of producers and transactions in a checkpoint. They need cluster version 3.
+//! The owners of producers and transactions in a checkpoint.
 
 use std::collections::BTreeMap;
 

@@ -47,7 +47,7 @@ pub enum TransactionEntry {
     },
     /// All markers and journal records of the transaction lie before this entry.
     Done { producer: ProducerId },
-    /// The pair begins again with the next batch, which need not be transactional. Needs cluster version 3.
+    /// The pair begins again with the next batch, which need not be transactional.
     Owner(PairOwner),
 }
 

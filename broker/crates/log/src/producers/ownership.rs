@@ -107,11 +107,6 @@ impl Log {
         self.producers.shared_count > 0 || self.producers.announced_owner(batch).is_some()
     }
 
-    /// Whether the log knows any owner of a pair. That proves cluster version 3.
-    pub fn knows_producer_owners(&self) -> bool {
-        self.producers.owner_bytes() > 0
-    }
-
     /// Whether this batch would replace the pair of another principal, since the table has no room for its sender's name.
     pub fn replaces_foreign_producer(&self, batch: &ProducerInfo, sender: &Account) -> bool {
         let producers = &self.producers;
@@ -125,7 +120,7 @@ impl Log {
         &self.producers.last_evicted_owner
     }
 
-    /// Makes sure that this batch will create or continue a pair of `sender`. Needs cluster version 3.
+    /// Makes sure that this batch will create or continue a pair of `sender`.
     ///
     /// # Errors
     /// The reason why nothing was appended. The batch must not be appended either.

@@ -1,6 +1,7 @@
 //! The state of producers is a fold over the log, so it is the same after every kind of restart.
 
 use corelog_base::account::Account;
+use corelog_protocol::access::Principal;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 
@@ -178,4 +179,15 @@ fn follower_forgets_the_producers_that_its_leader_forgets_whatever_its_own_bound
         let known: Vec<u64> = (1..=8).filter(|id| is_known(&rig, P, *id, 0, 10)).collect();
         assert_eq!(known, [4, 5, 6, 7, 8]);
     }
+}
+
+#[test]
+fn retry_of_a_user_finds_the_batch_that_was_stored_without_an_owner() {
+    let mut rig = Rig::fresh();
+    produce(&mut rig, P, 1, 0, 100);
+
+    let user = Account::User(Principal::user("shop").unwrap());
+    let (retry, _) = batch(P, 1, 0, 100);
+    assert!(matches!(rig.log.deduplicate(&retry, true, &user), DedupResult::Duplicate(_)));
+    rig.stop();
 }

@@ -16,7 +16,7 @@ use crate::owners::Owners;
 const COUNT_MAX: usize = 8_192;
 /// Outcomes that a tenant may have before it displaces its own.
 const SMALL_COUNT: usize = COUNT_MAX / 64;
-/// Outcomes without an owner are evicted so many at a time, as the brokers of cluster version 2 do.
+/// Outcomes without an owner are evicted so many at a time. All replicas must evict the same ones.
 const UNOWNED_EVICTED: usize = COUNT_MAX / 8;
 
 #[derive(Debug, Default)]

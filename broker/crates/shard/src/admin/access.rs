@@ -4,7 +4,6 @@
 
 use corelog_api::refusal::{Detail, NO_FIRST_ADMIN, OVERLOADED, SECURITY_DISABLED};
 use corelog_api::{AdminRequest, Refusal};
-use corelog_base::limits::{BROKER_OPTIONS_VERSION, QUOTA_ENTITIES_VERSION};
 use corelog_controller::Change;
 use corelog_controller::access::{AccessTable, Credentials};
 use corelog_protocol::ErrorCode;
@@ -15,11 +14,6 @@ use corelog_protocol::message::{
 };
 
 use crate::Cx;
-
-const QUOTAS_NEED_UPGRADE: Refusal = Refusal::new(
-    ErrorCode::UpgradeRequired,
-    "quotas of client ids and topics need cluster version 3: upgrade all brokers, then run `corelog cluster upgrade`",
-);
 
 const NEVER_MATCHES: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
@@ -45,13 +39,6 @@ pub(crate) fn check_enabled(cx: &Cx<'_>, request: &AdminRequest) -> Result<(), R
 /// Returns the change for the controller. The time of a rotation is that of this broker.
 pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusal> {
     table(cx)?;
-
-    let mut entities = change.edits.iter().filter_map(AccessEdit::quota_entity);
-    if cx.view.state().settings().version < QUOTA_ENTITIES_VERSION
-        && entities.any(|entity| !matches!(entity, QuotaEntity::User(_)))
-    {
-        return Err(QUOTAS_NEED_UPGRADE);
-    }
     change.edits.iter().try_for_each(|edit| check_certificate_name(cx, edit))?;
     Ok(Change::Access { edits: change.edits, now: cx.now.wall })
 }
@@ -59,22 +46,12 @@ pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusa
 /// Refuses a new rule, member or quota for a name that no certificate can have. A stored one can be removed.
 fn check_certificate_name(cx: &Cx<'_>, edit: &AccessEdit) -> Result<(), Refusal> {
     let Some(principal) = edit.principal() else { return Ok(()) };
-    let Some(name) = principal.certificate_name() else { return Ok(()) };
-
-    let state = cx.view.state();
-    let is_allowed = match edit {
-        AccessEdit::AddRule(_) | AccessEdit::AddMember(_) | AccessEdit::SetQuota(_) => {
-            state.can_match(principal, cx.config.options.naming.as_ref())
-        }
-        // Older brokers could not read a command with any other name.
-        _ => {
-            state.settings().version >= BROKER_OPTIONS_VERSION
-                || name.starts_with("CN=")
-                || name.starts_with("URI=")
-        }
-    };
-    let refusal = NEVER_MATCHES.about(Detail::Principal(principal.as_str().into()));
-    if is_allowed { Ok(()) } else { Err(refusal) }
+    let is_new =
+        matches!(edit, AccessEdit::AddRule(_) | AccessEdit::AddMember(_) | AccessEdit::SetQuota(_));
+    if is_new && !cx.view.state().can_match(principal, cx.config.options.naming.as_ref()) {
+        return Err(NEVER_MATCHES.about(Detail::Principal(principal.as_str().into())));
+    }
+    Ok(())
 }
 
 /// Returns one page of a list, or a decision.

@@ -2,16 +2,10 @@
 //! common mistakes are found here, and get their next step.
 
 use corelog_api::Refusal;
-use corelog_base::limits::BUCKET_VERSION;
 use corelog_controller::bucket::{BucketChange, BucketCondition, BucketRecord, BucketSettings};
 use corelog_controller::{Change, State};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::{BucketAction, BucketOperate};
-
-const NEEDS_UPGRADE: Refusal = Refusal::new(
-    ErrorCode::UpgradeRequired,
-    "a bucket needs cluster version 3: run `corelog cluster upgrade`",
-);
 
 const NO_BUCKET: Refusal =
     invalid("the cluster has no bucket: give it one with `corelog bucket attach URL`");
@@ -39,10 +33,6 @@ const fn invalid(message: &'static str) -> Refusal {
 }
 
 pub(crate) fn change(state: &State, operate: &BucketOperate) -> Result<Change, Refusal> {
-    if state.settings().version < BUCKET_VERSION {
-        return Err(NEEDS_UPGRADE);
-    }
-
     let change = match (operate.action, state.bucket()) {
         (BucketAction::Attach, record) => attachment(record, operate)?,
         (_, None) => return Err(NO_BUCKET),

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use corelog_api::refusal::{Detail, INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UPGRADE_REQUIRED};
+use corelog_api::refusal::{Detail, INTERNAL_TOPIC, NOT_LEADER, OVERLOADED};
 use corelog_api::{
     Refusal, Reply, Rights, Subject, TopicEdit, TopicInLanes, config_edits, new_topic_configs,
 };
@@ -31,11 +31,6 @@ const AUDIT_RETENTION_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 const NO_NEIGHBOR: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "`beside` names it, but it does not exist: create it first",
-);
-
-const OWN_CONFIGS_NEED_UPGRADE: Refusal = Refusal::new(
-    ErrorCode::UpgradeRequired,
-    "this change of a topic needs cluster version 3: upgrade all brokers, then run `corelog cluster upgrade`",
 );
 
 const FACTOR_ABOVE_COPIES: Refusal = Refusal::new(
@@ -88,7 +83,6 @@ pub(crate) fn describe(
         }
         Some(_) => Err(OVERLOADED),
         None if internal_settings(cx, name).is_some() => Err(TOPIC_PENDING),
-        None if name == TRANSACTIONS_TOPIC => Err(UPGRADE_REQUIRED),
         None => Err(Refusal::new(ErrorCode::UnknownTopic, "no topic of this name")),
     }
 }
@@ -109,9 +103,7 @@ pub(crate) fn internal_topic_on_demand(cx: &Cx<'_>, name: &str) -> Option<Change
 fn internal_settings(cx: &Cx<'_>, name: &str) -> Option<TopicSettings> {
     match name {
         GROUPS_TOPIC => Some(TopicSettings::unlimited(GROUP_HOMES)),
-        TRANSACTIONS_TOPIC if cx.view.has_transactions() => {
-            Some(TopicSettings::unlimited(TRANSACTION_HOMES))
-        }
+        TRANSACTIONS_TOPIC => Some(TopicSettings::unlimited(TRANSACTION_HOMES)),
         AUDIT_TOPIC if cx.config.security.is_some() => Some(TopicSettings {
             retention_ms: Some(AUDIT_RETENTION_MS),
             ..TopicSettings::unlimited(1)
@@ -132,11 +124,6 @@ pub(crate) fn change_in_lanes(
     subject: &Subject,
     TopicInLanes { edit, lanes }: TopicInLanes,
 ) -> Result<Change, Refusal> {
-    // The command has an old format. Only the message to another broker is new.
-    let has_peers = cx.view.state().brokers().nth(1).is_some();
-    if has_peers && !cx.view.has_own_topic_configs() {
-        return Err(OWN_CONFIGS_NEED_UPGRADE);
-    }
     let change = Box::new(uncharged_change(cx, subject, edit)?);
     Ok(Rights::new(subject, cx.view.state()).within_share(Change::InLanes { lanes, change }))
 }
@@ -162,7 +149,6 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
     }
     let configs =
         new_topic_configs(&create)?.with_default_retention(cx.config.log.default_retention_ms());
-    check_own_configs(cx.view, configs.iter().map(|(key, _)| key))?;
     check_new_values(cx, &create.name, &TopicConfigs::default(), &configs)?;
 
     let beside = create.configs.iter().find(|config| config.name == BESIDE_CONFIG);
@@ -177,9 +163,6 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
 
 /// The topic that the config `beside` names. A hidden topic gets the same answer as a missing one.
 fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refusal> {
-    if !cx.view.has_transactions() {
-        return Err(UPGRADE_REQUIRED);
-    }
     let topic = cx
         .view
         .topic(name)
@@ -192,7 +175,6 @@ fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refusal> {
     let with_default =
         |edit: ConfigEdit| edit.with_default_retention(cx.config.log.default_retention_ms());
     let edits: Vec<ConfigEdit> = config_edits(&alter)?.into_iter().map(with_default).collect();
-    check_own_configs(cx.view, edits.iter().map(ConfigEdit::key))?;
     if cx.is_view_caught_up()
         && let Some(topic) = cx.view.topic(&alter.name)
     {
@@ -202,17 +184,6 @@ fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refusal> {
     }
 
     Ok(Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() })
-}
-
-/// A broker of an older release cannot decode a command with a config that Kafka lacks.
-fn check_own_configs(
-    view: &View,
-    mut keys: impl Iterator<Item = ConfigKey>,
-) -> Result<(), Refusal> {
-    match view.has_own_topic_configs() || keys.all(ConfigKey::is_of_kafka) {
-        true => Ok(()),
-        false => Err(OWN_CONFIGS_NEED_UPGRADE),
-    }
 }
 
 /// Refuses the values that this cluster cannot put in force, and warns of those that it accepts at a cost.
@@ -231,13 +202,6 @@ fn check_new_values(
             && new.listed_replicas_max() > copies
         {
             return Err(FACTOR_ABOVE_COPIES);
-        }
-
-        // A broker of an older release cannot decode this value.
-        if (key, value) == (ConfigKey::REMOTE_STORAGE_ENABLE, "true")
-            && !cx.view.has_own_topic_configs()
-        {
-            return Err(OWN_CONFIGS_NEED_UPGRADE);
         }
 
         let config = key.name();

@@ -1,9 +1,8 @@
 //! Handles requests to the controller, and connects it to the log of lane 0. What changes the view of the shards is
 //! left to the caller: after a method that lets the group work, it calls `Parts::process_group_work`.
 
-use corelog_api::refusal::{METADATA_LOST, OVERLOADED, RECOVERING, STOPPING};
+use corelog_api::refusal::{METADATA_LOST, OVERLOADED, RECOVERING, STOPPING, UPGRADE_REQUIRED};
 use corelog_api::{Caller, Refusal, Reply};
-use corelog_base::limits::HEALING_VERSION;
 use corelog_controller::raft::{ProposeError, RaftNode, Record};
 use corelog_controller::state::Outcome;
 use corelog_controller::status::{ReplicationStatus, decode_request, encode_request};
@@ -30,11 +29,6 @@ const MEMBER_CHANGE_BYTES_MAX: usize = 256;
 const NOT_DESCRIBED: Refusal = Refusal::new(
     ErrorCode::OutcomeUnknown,
     "the change was made, but this broker is out of date and cannot describe the topic: ask another broker",
-);
-
-const HEALING_NEEDS_UPGRADE: Refusal = Refusal::new(
-    ErrorCode::InvalidConfig,
-    "this cluster does not heal yet: that needs cluster version 3, see `corelog cluster upgrade`",
 );
 
 pub(crate) struct ControllerHandler<'a> {
@@ -94,14 +88,16 @@ impl ControllerHandler<'_> {
         // Brokers register before the first lanes exist.
         let is_early = metadata.state().lanes().is_empty() || cx.view.version() == 0;
         let is_registration = matches!(change, Change::BrokerRegister { .. });
-        let is_too_new = metadata.state().settings().version < HEALING_VERSION
-            && cx.config.is_clustered()
-            && matches!(change, Change::Operate { operation: Operation::PauseHealing { .. }, .. });
+        // An empty broker can join a cluster that is too old. It then takes no change but the upgrade.
+        let is_upgrade =
+            matches!(change, Change::Operate { operation: Operation::Upgrade { .. }, .. });
+        let needs_upgrade = metadata.state().is_too_old() && !is_registration && !is_upgrade;
         match () {
             () if self.lifecycle.is_stopping() => Some(STOPPING),
             () if metadata.is_failed() => Some(METADATA_LOST),
             () if is_early && !is_registration => Some(RECOVERING),
-            () if is_too_new => Some(HEALING_NEEDS_UPGRADE),
+            () if needs_upgrade && cx.is_view_caught_up() => Some(UPGRADE_REQUIRED),
+            () if needs_upgrade => Some(RECOVERING),
             () if group.records.is_disk_full() => Some(refusal_of(AppendError::Full)),
             () if requests.is_queue_full(metadata.state().brokers().count()) => Some(OVERLOADED),
             () => None,

@@ -1,6 +1,5 @@
 //! Gives the healer its view of the cluster, and turns its operations into commands. `corelog_controller::healing` decides.
 
-use corelog_base::limits::HEALING_VERSION;
 use corelog_controller::healing::Healer;
 use corelog_controller::membership::Facts;
 use corelog_controller::raft::MemberChange;
@@ -26,9 +25,9 @@ impl Controller {
         })
     }
 
-    /// An older cluster could not store a pause, so it does not heal.
+    /// A new cluster heals only once it has its first lanes, and with them its version.
     fn may_heal(&self) -> bool {
-        self.is_leading() && self.metadata.state().settings().version >= HEALING_VERSION
+        self.is_leading() && self.metadata.state().has_minimum_version()
     }
 
     fn healer(&self) -> Option<&Healer> {

@@ -10,7 +10,7 @@
 //! 4 → 1: record of 4      1 → 4: records of 2 and 3         3 → 4: snapshot and log      4 → 3: ack
 //! ```
 
-use corelog_base::limits::{BROKER_OPTIONS_VERSION, CLUSTER_VERSION};
+use corelog_base::limits::CLUSTER_VERSION;
 use corelog_controller::boot::boot_command;
 use corelog_controller::raft::RaftNode;
 use corelog_controller::{BrokerOptions, BrokerRecord, Change, Command, Outcome};
@@ -87,10 +87,11 @@ pub(crate) fn own_record(config: &ShardConfig) -> BrokerRecord {
 }
 
 impl Controller {
-    /// The record with which this broker registers. Brokers before cluster version 3 cannot read its options.
+    /// The record with which this broker registers.
     pub(super) fn record_to_register(&self, config: &ShardConfig) -> BrokerRecord {
         let mut record = own_record(config);
-        if self.metadata.state().settings().version < BROKER_OPTIONS_VERSION {
+        // An empty broker may have dialed a cluster that is too old to decode options.
+        if !self.metadata.state().has_minimum_version() {
             record.options = BrokerOptions::default();
         }
         record
@@ -108,6 +109,12 @@ impl Controller {
     ) -> Option<RegistrationStep> {
         let is_registered = self.is_registered(record);
         if is_registered && !std::mem::replace(&mut self.registration.has_announced, true) {
+            if self.metadata.state().is_too_old() {
+                tracing::error!(
+                    version = self.metadata.state().settings().version,
+                    "the cluster's version is too old, so this broker opens no lane: run `corelog cluster upgrade`"
+                );
+            }
             return Some(RegistrationStep::Announce);
         }
 

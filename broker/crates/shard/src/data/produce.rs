@@ -8,9 +8,7 @@
 //! - Its batch is appended even if the lane has forgotten the producer, since some clients cannot recover from a refusal.
 //!   That does not hold behind an unconfirmed batch of the same connection, which could never be stored afterwards.
 
-use corelog_api::refusal::{
-    INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION, UPGRADE_REQUIRED,
-};
+use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::{
     Allowed, Batch, Caller, Dialect, ProduceRequest, Refusal, Reply, Request, Subject,
 };
@@ -234,9 +232,6 @@ impl ProduceHandler<'_> {
         lane: LaneIndex,
         new: &NewBatch,
     ) -> Result<(), NotAppended> {
-        if !cx.view.has_transactions() {
-            return Err(UPGRADE_REQUIRED.into());
-        }
         let is_acknowledged = new.produce.durability.is_acknowledged();
         let durability =
             if is_acknowledged { Durability::QuorumDurable } else { new.produce.durability };
@@ -426,11 +421,7 @@ impl ProduceHandler<'_> {
         sender: &Account,
         is_coordinated: bool,
     ) -> Result<(), NotAppended> {
-        // A log that knows an owner proves the cluster version, also to a broker whose view is behind.
         let log = self.lanes[lane].log_mut();
-        if !cx.view.has_producer_owners() && !log.knows_producer_owners() {
-            return Ok(());
-        }
 
         // Only a coordinator can take an id away from a principal.
         if !is_coordinated && log.replaces_foreign_producer(batch, sender) {

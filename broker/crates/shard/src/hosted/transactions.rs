@@ -115,7 +115,7 @@ impl Coordinators {
     /// Learns the homes when the internal topic has been created.
     pub fn on_view(&mut self, view: &View, now: Monotonic) {
         if self.partitions.is_empty()
-            && let Some(topic) = view.topic(TRANSACTIONS_TOPIC).filter(|_| view.has_transactions())
+            && let Some(topic) = view.topic(TRANSACTIONS_TOPIC)
         {
             self.partitions = topic.partitions().map(|(id, _)| id).collect();
             self.tick_at = now;
@@ -334,7 +334,6 @@ impl CoordinatorsHandler<'_> {
             epoch_max: cx.config.transactions.epoch_max,
             idle_ms_max: cx.config.groups.transactional_id_retention_ms.cast_signed(),
             stored: &cx.ledgers.stored,
-            stores_owners: cx.view.has_producer_owners(),
         };
         Some(change(machine, &mut context))
     }

@@ -197,7 +197,7 @@ impl Parts {
                 self.route_to_owner(cx, request.partition()).or(Err(NOT_LEADER))
             }
             Request::Transaction(request) => {
-                self.route_to_owner(cx, self.transaction_subject(cx, request)?)
+                self.route_to_owner(cx, self.transaction_subject(request)?)
             }
             Request::Admin(request) => Ok(match request.route() {
                 AdminRoute::Here => Route::Here,

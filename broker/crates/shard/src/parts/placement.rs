@@ -51,7 +51,10 @@ impl PlacementState {
 /// Whether the view may decide where lanes are opened.
 fn may_open_lanes(cx: &Cx<'_>) -> bool {
     let is_current = !cx.view.may_have_stale_placement() || cx.is_view_caught_up();
+    // Corrupt metadata may only have lost the command that has set the version.
+    let is_too_old = cx.view.state().is_too_old() && !cx.view.is_incomplete();
     is_current
+        && !is_too_old
         && !cx.view.state().lanes().is_empty()
         && cx.view.state().settings().version <= CLUSTER_VERSION
 }

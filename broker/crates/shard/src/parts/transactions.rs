@@ -2,7 +2,7 @@
 //!
 //! A message goes to the leader of a lane, on this shard, on another one, or on another broker. Any message may be lost.
 
-use corelog_api::refusal::{NOT_LEADER, UPGRADE_REQUIRED};
+use corelog_api::refusal::NOT_LEADER;
 use corelog_api::transaction::{Addressee, CommitMessage, TransactionRequest};
 use corelog_api::{Caller, Refusal, Subject};
 use corelog_controller::view::lane_shard;
@@ -55,16 +55,10 @@ impl Parts {
     /// The partition whose leader answers a request.
     pub(super) fn transaction_subject(
         &self,
-        cx: &Cx<'_>,
         request: &TransactionRequest,
     ) -> Result<PartitionId, Refusal> {
         let partition = match request {
             TransactionRequest::Producers(producers) => Some(producers.partition),
-            // A broker that has not caught up cannot know the cluster's version.
-            _ if !cx.view.has_transactions() && cx.is_view_caught_up() => {
-                return Err(UPGRADE_REQUIRED);
-            }
-            _ if !cx.view.has_transactions() => None,
             TransactionRequest::Coordinate(request) => {
                 self.coordinators.home(transaction_home(&request.id))
             }
@@ -103,7 +97,6 @@ impl Parts {
 
     pub(super) fn on_commit_message(&mut self, cx: &mut Cx<'_>, message: CommitMessage) {
         match message.addressee() {
-            _ if !cx.view.has_transactions() => {}
             Addressee::Coordinator(producer) => {
                 self.coordinators().on_message(cx, producer, message)
             }

@@ -81,7 +81,7 @@ pub struct ShardConfig {
     pub advertise: SocketAddr,
     /// Where Kafka's clients reach this broker. `None`: it does not listen for them, and is no node to them.
     pub kafka_endpoint: Option<KafkaEndpoint>,
-    /// The settings that this broker registers from cluster version 3 on.
+    /// The settings that this broker registers.
     pub options: BrokerOptions,
     /// Rack of this broker. The replicas of a lane are spread over racks. Empty: no preference.
     pub rack: Box<str>,

@@ -15,7 +15,7 @@ use corelog_log::{TransactionEntry, TransactionNumber};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 
-use super::room::{JOIN_ITEMS, owner_for, require_room};
+use super::room::{JOIN_ITEMS, require_room};
 use super::write::WriteJob;
 use super::{Halt, Participant, ParticipantHandler, Participants, WAIT_MAX, append_entry};
 use crate::data::produce::NotAppended;
@@ -287,7 +287,7 @@ impl Participant {
         let Some(write) = queue.writes.front() else { return };
         let owner =
             if is_proved(&writer.login) { owner } else { write.join_request.sender.account() };
-        let owner = owner_for(cx, lane.log(), owner);
+        let owner = lane.log().transaction_owner(owner);
         if require_room(cx, lane.log(), &owner, write.partition, JOIN_ITEMS).is_err() {
             return;
         }
@@ -377,7 +377,7 @@ impl ParticipantHandler<'_> {
                 }
                 Err(Halt::NeedsJoin) => {
                     let log = self.lanes[lane].log();
-                    let owner = owner_for(cx, log, write.join_request.sender.account());
+                    let owner = log.transaction_owner(write.join_request.sender.account());
                     let Err(refusal) = require_room(cx, log, &owner, write.partition, JOIN_ITEMS)
                     else {
                         self.ask_to_join(cx, lane, &mut queue);

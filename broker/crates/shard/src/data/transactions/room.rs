@@ -21,11 +21,6 @@ const NO_ROOM: Refusal = Refusal::retry_soon(
      cluster status` names the topic and the cause",
 );
 
-/// The owner that the log can store for a new transaction of this account.
-pub(super) fn owner_for(cx: &Cx<'_>, log: &Log, account: Account) -> Account {
-    if cx.view.has_producer_owners() { log.transaction_owner(account) } else { Account::Unknown }
-}
-
 /// Checks whether `owner` may add so many items for a write to this partition.
 pub(in crate::data) fn require_room(
     cx: &Cx<'_>,
@@ -44,9 +39,6 @@ pub(in crate::data) fn require_room(
 pub(super) fn fault(cx: &Cx<'_>, lane: &Lane) -> Option<Fault> {
     let log = lane.log();
     let (owner, held) = log.crowding_transaction_owner()?;
-    if !cx.view.has_producer_owners() {
-        return Some(Fault::LaneFullOfTransactions { lane: lane.id() });
-    }
 
     let mut by_topic = BTreeMap::new();
     for (partition, count) in log.transaction_items_of(owner, PartitionId(0)..PartitionId(u32::MAX))

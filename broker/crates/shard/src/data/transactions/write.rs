@@ -19,7 +19,7 @@ use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::joining::{JoinRequest, WaitingWrite, Work};
-use super::room::{JOIN_ITEMS, owner_for, require_room};
+use super::room::{JOIN_ITEMS, require_room};
 use super::{
     Answer, Halt, Journals, NOT_COMMITTED, Participant, ParticipantHandler, append_entry,
     open_transaction,
@@ -281,7 +281,7 @@ impl ParticipantHandler<'_> {
                         AtomicHistory::New => {}
                     }
 
-                    let owner = owner_for(cx, log, sender);
+                    let owner = log.transaction_owner(sender);
                     if let Some(partition) = job.rest.partitions().chain(job.home).next() {
                         require_room(cx, log, &owner, partition, JOIN_ITEMS)?;
                     }

@@ -92,7 +92,7 @@ impl Groups {
     /// Learns the homes when the internal topic has been created.
     pub fn on_view(&mut self, view: &View, now: Monotonic) {
         if self.transaction_homes.is_none()
-            && let Some(topic) = view.topic(TRANSACTIONS_TOPIC).filter(|_| view.has_transactions())
+            && let Some(topic) = view.topic(TRANSACTIONS_TOPIC)
         {
             let ids = || topic.partitions().map(|(id, _)| id);
             self.transaction_homes = ids().min().zip(ids().max()).map(|(first, last)| first..=last);
@@ -191,9 +191,9 @@ impl Groups {
 
         for (summary, problems) in coordinator.reports_after(&context, after).take(count_max) {
             let name = summary.name.as_str();
-            report.faults.extend(
-                problems.into_iter().map(|problem| fault_of(&context, name.into(), problem)),
-            );
+            report
+                .faults
+                .extend(problems.into_iter().map(|problem| fault_of(name.into(), problem)));
             report.summaries.push(summary);
         }
         report
@@ -254,13 +254,12 @@ impl Groups {
     }
 }
 
-fn fault_of(context: &Context<'_>, name: Box<str>, problem: Problem) -> Fault {
+fn fault_of(name: Box<str>, problem: Problem) -> Fault {
     match problem {
-        Problem::Unowned { partitions } if context.allows_large_members() => {
+        Problem::Unowned { partitions } => {
             Fault::GroupUnowned { name, partitions: partitions as u32 }
         }
-        // An older broker could not decode a report with the fault above.
-        Problem::Unowned { .. } | Problem::RebalanceStuck => Fault::GroupStuck { name },
+        Problem::RebalanceStuck => Fault::GroupStuck { name },
         Problem::Standstill(at) => Fault::GroupStandstill {
             name,
             topic: at.topic.into(),

@@ -44,8 +44,6 @@ const READ_BYTES_MIN: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
 /// Runs are 200 ms apart at most. A longer pause means that the process was stopped, or that the journal took no changes.
 const PAUSE_MAX: Nanos = Nanos::from_millis(250);
-/// The first cluster version whose brokers can decode a report that names a worker.
-const FAILING_WORKERS_VERSION: u16 = 3;
 
 #[derive(Debug, Default)]
 pub struct PartitionQueues {
@@ -262,9 +260,7 @@ impl PartitionQueues {
                 faults.push(Fault::DeadLettersStalled { name, topic, index });
             }
 
-            if cx.view.state().settings().version >= FAILING_WORKERS_VERSION
-                && let Some(worker) = queue.roster().worst(now)
-            {
+            if let Some(worker) = queue.roster().worst(now) {
                 faults.push(Fault::WorkerFailing {
                     name: Box::from(&**name),
                     topic: topic.name.clone(),

@@ -9,7 +9,6 @@
 use corelog_api::refusal::{QUEUE_CREATION_DENIED, RECOVERING};
 use corelog_api::{Refusal, Rights, Subject};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::KEYED_QUEUE_DIGEST_VERSION;
 use corelog_controller::{Change, Topic};
 use corelog_protocol::access::Operation;
 use corelog_protocol::checksum::crc32c;
@@ -81,10 +80,9 @@ fn mark_of(cx: &Cx<'_>, name: &str) -> Option<u64> {
     keyed_hash(cx, b"queue", name)?.first_chunk().copied().map(u64::from_le_bytes)
 }
 
-/// `None` without a cluster key, and before the cluster version that has such hashes.
+/// `None` without a cluster key.
 fn keyed_hash(cx: &Cx<'_>, purpose: &[u8], text: &str) -> Option<[u8; 32]> {
-    let is_keyed = cx.view.state().settings().version >= KEYED_QUEUE_DIGEST_VERSION;
-    let security = cx.config.security.as_ref().filter(|_| is_keyed)?;
+    let security = cx.config.security.as_ref()?;
     Some(security.cluster_secret.derive(&[purpose, text.as_bytes()]))
 }
 

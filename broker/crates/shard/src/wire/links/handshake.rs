@@ -7,7 +7,7 @@ use corelog_api::refusal::REMOVED;
 use corelog_api::{Refusal, Ticket};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{ADMISSIONS_VERSION, KNOWN_PEERS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN};
+use corelog_base::limits::{KNOWN_PEERS_MAX, REDIAL_MS_MAX, REDIAL_MS_MIN};
 use corelog_controller::admission::AdmissionWait;
 use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
@@ -178,9 +178,7 @@ impl Links {
     fn claim(&self, cx: &Cx<'_>) -> PeerClaim {
         let is_claiming = self.claims_from.is_some_and(|from| cx.now.monotonic >= from);
         match (is_claiming && cx.view.version() == 0, cx.config.accepts_lost_files) {
-            (false, _) if cx.view.state().settings().version >= ADMISSIONS_VERSION => {
-                PeerClaim::HasData
-            }
+            (false, _) if cx.view.state().has_minimum_version() => PeerClaim::HasData,
             (false, _) => PeerClaim::None,
             (true, false) => PeerClaim::Empty,
             (true, true) => PeerClaim::EmptyAcceptingLoss,

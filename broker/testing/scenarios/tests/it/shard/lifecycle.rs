@@ -1,9 +1,12 @@
 //! First boot, restart, failed directories, and stop.
 
+use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::CLUSTER_VERSION_MIN;
+use corelog_controller::{Command, LaneReplica, State};
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::Offset;
-use corelog_protocol::message::TopicDescribe;
+use corelog_protocol::ids::{BrokerId, Offset};
+use corelog_protocol::message::{Operate, Operation, TopicDescribe};
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_shard::event::Event;
 
@@ -24,6 +27,28 @@ fn first_boot_creates_two_lanes_per_shard() {
     assert_eq!(lanes, [1, 2, 3, 4, 5, 6]);
     let led: Vec<u32> = world.nodes[2].shard.lane_counters().map(|(lane, _)| lane.0).collect();
     assert_eq!(led, [3, 6]);
+}
+
+/// The driver refuses such metadata on a disk, but an empty broker can get it from its cluster.
+#[test]
+fn broker_with_too_old_metadata_opens_no_lane_until_the_upgrade() {
+    let mut state = State::default();
+    let replica = LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) };
+    state.apply(&Command::Boot { lanes: vec![[replica].into()] });
+    let mut world =
+        World::unstarted(1, move |config| config.recovered_metadata = Some(state.clone()));
+    world.start();
+    let has_data_lane =
+        |world: &World| world.files.keys().any(|file| file.path.starts_with("lanes/1/"));
+
+    let client = world.client(0);
+    let refused = world.call(client, 1, &topic_create("orders", 1));
+    assert_eq!(refused.error().code, ErrorCode::UpgradeRequired);
+    assert!(!has_data_lane(&world));
+
+    let operation = Operation::Upgrade { version: CLUSTER_VERSION_MIN };
+    world.call(client, 2, &Operate { operation, check_only: false, timeout_ms: 0 });
+    assert!(has_data_lane(&world));
 }
 
 #[test]

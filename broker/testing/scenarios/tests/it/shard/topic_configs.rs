@@ -132,6 +132,7 @@ fn value_that_an_earlier_release_has_stored_blocks_no_other_change() {
     let replica = LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) };
     state.apply(&Command::Boot { lanes: vec![[replica].into()] });
     state.apply(&Command::TopicCreate { name: "orders".into(), configs, lanes: vec![LaneId(1)] });
+    state.apply(&Command::Upgrade { version: 3 });
     let state = State::from_image(&state.image()).expect("stored values decode");
 
     let mut world = World::with(1, move |config| config.recovered_metadata = Some(state.clone()));
@@ -139,9 +140,6 @@ fn value_that_an_earlier_release_has_stored_blocks_no_other_change() {
     assert_eq!(set(&mut world, client, &[("retention.ms", "5")]), None);
     assert_eq!(set(&mut world, client, &[&stored[..], &[("retention.ms", "6")]].concat()), None);
     assert!(set(&mut world, client, &[(stored[1].0, "0:2")]).is_some());
-
-    let refusal = set(&mut world, client, &[("kafka.replication.factor", "1")]);
-    assert_eq!(refusal.map(|(code, _)| code), Some(ErrorCode::UpgradeRequired));
 }
 
 #[test]

@@ -1,22 +1,20 @@
 //! The tables of transactions and producers, and the owner of a producer id.
 
 use corelog_base::io::connection::{CertificateNames, Transport};
-use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Nanos, Wall};
-use corelog_controller::{Command, LaneReplica, State};
 use corelog_health::report::{CrowdingCause, Fault};
 use corelog_protocol::access::{self, Pattern, Principal, Quota, QuotaKind, ResourceKind, Rule};
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{BrokerId, Offset, PartitionId};
+use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    AccessEdit, Hello, Message, Operate, Operation, TRANSACTIONS_TOPIC, TopicConfig, TopicCreate,
-    TopicDelete, TopicDescribe, TopicSettings, TransactionInit, TransactionWrite,
+    AccessEdit, Hello, Message, TRANSACTIONS_TOPIC, TopicConfig, TopicCreate, TopicDelete,
+    TopicDescribe, TopicSettings, TransactionInit, TransactionWrite,
 };
 use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_shard::ShardConfig;
 use corelog_sim::scene::{
-    Client, Frame, World, batch, batch_of, produce, produce_with, security, topic_create,
+    Client, Frame, World, batch_of, produce, produce_with, security, topic_create,
 };
 
 use crate::shard::transactions::producer::Producer;
@@ -44,9 +42,6 @@ impl Users {
             shard.log.segment_bytes = SEGMENT_BYTES;
             config(shard);
         });
-        if !world.nodes[0].shard.view().has_transactions() {
-            upgrade(&mut world, 2);
-        }
 
         let superuser = world.superuser(0);
         let [orders, own] = ["orders", "own"]
@@ -125,12 +120,6 @@ fn log_in(world: &mut World, user: &str) -> Client {
     let client = world.connect_with(0, certificate);
     world.call(client, 1, &Hello::new("test")).login().unwrap();
     client
-}
-
-fn upgrade(world: &mut World, version: u16) {
-    let superuser = world.superuser(0);
-    let operation = Operation::Upgrade { version };
-    world.call(superuser, 1, &Operate { operation, check_only: false, timeout_ms: 0 });
 }
 
 fn atomic(id: u64, atomic_number: u64, partition: PartitionId) -> TransactionWrite {
@@ -482,34 +471,4 @@ fn user_with_the_right_on_a_transactional_id_takes_it_over_only_by_init() {
     users.restart();
     assert_eq!(users.write(users.shop, &mut former), Err(ErrorCode::ProducerFenced));
     users.write_and_commit(users.other, &mut successor);
-}
-
-#[test]
-fn ids_from_before_the_upgrade_keep_working() {
-    let mut state = State::default();
-    let replica = LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) };
-    state.apply(&Command::Boot { lanes: vec![[replica].into()] });
-    let mut users = Users::with(move |config| config.recovered_metadata = Some(state.clone()));
-
-    let offset = users.produce(users.shop, 7).unwrap();
-    users.call(users.shop, &atomic(8, 1, users.orders)).unwrap();
-    let mut producer = users.init(users.shop, "shop").unwrap();
-    users.write(users.shop, &mut producer).unwrap();
-    let names_an_owner = |world: &World| {
-        let mut segments = world.files.iter().filter(|(file, _)| file.path.starts_with("lanes/1/"));
-        segments.any(|(_, bytes)| bytes.windows(7).any(|window| window == b"CN=shop"))
-    };
-    assert!(!names_an_owner(&users.world));
-
-    upgrade(&mut users.world, 3);
-    assert_eq!(users.produce(users.shop, 7), Ok(offset));
-    users.call(users.shop, &atomic(8, 1, users.orders)).unwrap();
-    let next = users.world.commit(users.shop, users.orders, &batch("next", 1));
-    assert_eq!(next.base_offset, Offset(4), "no retry was stored");
-    users.write_and_commit(users.shop, &mut producer);
-
-    // The next transaction has an owner.
-    users.write(users.shop, &mut producer).unwrap();
-    assert!(names_an_owner(&users.world));
-    assert_eq!(users.write(users.other, &mut producer), Err(ErrorCode::AccessDenied));
 }

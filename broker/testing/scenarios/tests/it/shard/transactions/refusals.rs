@@ -1,61 +1,17 @@
-//! Old clusters, full disks and hostile requests. `rights/transactions.rs` has the rights.
+//! Full disks and hostile requests. `rights/transactions.rs` has the rights.
 
-use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
-use corelog_controller::{Command, LaneReplica, State};
+use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{PRODUCER_EPOCH_MAX, SEQUENCE_MAX, TransactionOutcome, set_producer};
-use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{BrokerId, Offset, PartitionId, ProducerId};
+use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
-    BESIDE_CONFIG, Operate, Operation, TRANSACTIONS_TOPIC, TopicConfig, TopicCreate, TopicDescribe,
-    TransactionAcceptance, TransactionBatch, TransactionEnd, TransactionInit, TransactionProducers,
-    TransactionState, TransactionWrite,
+    TRANSACTIONS_TOPIC, TransactionAcceptance, TransactionBatch, TransactionEnd, TransactionInit,
+    TransactionProducers, TransactionState, TransactionWrite,
 };
-use corelog_protocol::{Durability, ErrorCode};
-use corelog_sim::scene::{World, produce, topic_create};
 
 use super::producer::{Producer, builder_of};
 use super::reader::FILLER_BYTES;
 use super::scene::Scene;
-
-/// A lone broker whose metadata a program of cluster version 1 has created.
-fn broker_at_cluster_version_1() -> World {
-    let mut state = State::default();
-    let replica = LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) };
-    state.apply(&Command::Boot { lanes: vec![[replica].into()] });
-    World::with(1, move |config| config.recovered_metadata = Some(state.clone()))
-}
-
-#[test]
-fn cluster_version_1_refuses_transactions_until_the_upgrade() {
-    let mut world = broker_at_cluster_version_1();
-    let (client, partitions) = world.orders(1);
-    let mut producer = Producer::atomic(7);
-    let batch = producer.clone().batch(partitions[0], &["batch"]);
-    let write =
-        TransactionWrite { atomic_number: 1, ..producer.write(&[(partitions[0], "atomic")]) };
-    let configs = vec![TopicConfig { name: BESIDE_CONFIG.into(), value: "orders".into() }];
-    let beside = TopicCreate { configs, ..topic_create("near", 1) };
-    let init = TransactionInit { id: "id".into(), timeout_ms: 1_000, ..Default::default() };
-    let refusals = |world: &mut World| {
-        let replies = [
-            world.call(client, 1, &TopicDescribe { name: TRANSACTIONS_TOPIC.into() }),
-            world.call(client, 1, &beside),
-            world.call(client, 1, &write),
-            world.call(client, 1, &init),
-        ];
-        replies.map(|reply| (reply.kind == FrameKind::Error).then(|| reply.error().code))
-    };
-    assert_eq!(refusals(&mut world), [Some(ErrorCode::UpgradeRequired); 4]);
-    world.send(client, &produce(partitions[0], Durability::QuorumDurable, 1, &batch));
-    assert_eq!(world.take_one(client).offset(), Err(ErrorCode::UpgradeRequired));
-    assert_eq!(world.committed_end(client, partitions[0]), 0);
-
-    let operation = Operation::Upgrade { version: 2 };
-    world.call(client, 1, &Operate { operation, check_only: false, timeout_ms: 0 });
-    world.call(client, 1, &TopicDescribe { name: TRANSACTIONS_TOPIC.into() });
-    assert_eq!(refusals(&mut world), [None; 4]);
-}
 
 #[test]
 fn full_disks_refuse_new_records_and_still_let_open_transactions_end() {
