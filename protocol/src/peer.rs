@@ -13,13 +13,13 @@ use crate::malformed::MalformedError;
 /// changes a message between brokers or a command of the metadata.
 pub const PEER_VERSION: u16 = 6;
 
-/// The first version with [`PeerRelation::Undecided`].
-pub const UNDECIDED_PEER_VERSION: u16 = 6;
+/// The oldest version that this crate supports: that of release 0.4.0.
+pub const PEER_VERSION_MIN: u16 = 6;
 
 /// The version for a link to a broker whose newest version is `other`. `None` if the two must not run together: a
-/// broker speaks its own version and the one before, so an upgrade cannot skip a version.
+/// broker speaks at most one version before its own, so an upgrade cannot skip a version.
 pub fn common_peer_version(other: u16) -> Option<u16> {
-    (other.abs_diff(PEER_VERSION) <= 1).then(|| other.min(PEER_VERSION))
+    (PEER_VERSION_MIN..=PEER_VERSION + 1).contains(&other).then(|| other.min(PEER_VERSION))
 }
 
 /// Identity of a broker.
@@ -83,7 +83,7 @@ pub struct PeerHelloReply {
     pub version: u16,
     /// The dialed broker.
     pub from: PeerIdentity,
-    /// Whether the dialed broker's metadata contain the dialing one. Sent since version 2.
+    /// Whether the dialed broker's metadata contain the dialing one.
     pub relation: PeerRelation,
 }
 

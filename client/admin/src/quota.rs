@@ -91,9 +91,7 @@ impl Operation for ListQuotas {
             quotas = in_force(&quotas, &entity);
         }
 
-        // An older broker has no such quota, and would not understand the question.
-        let has_disk_quota = quotas.iter().any(|quota| quota.kind == QuotaKind::Disk);
-        let uses = if has_disk_quota { session.admin.list_disk_quota_uses()? } else { Vec::new() };
+        let uses = session.admin.list_disk_quota_uses()?;
         let with_use = |quota: &Quota| {
             let used = uses.iter().find(|used| Some(&used.topics) == quota.entity.topics());
             ListedQuota::of(quota, used.map(|used| used.bytes))

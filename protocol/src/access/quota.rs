@@ -164,7 +164,7 @@ impl QuotaEntity {
         Err(NameError { rule })
     }
 
-    /// The text in messages and in the metadata. Only a user's is a principal, so an older broker refuses the rest.
+    /// The text in messages and in the metadata. Only a user's is a principal.
     #[must_use]
     pub fn to_wire(&self) -> String {
         match self {

@@ -199,7 +199,7 @@ pub enum AccessSubject {
     Rules,
     /// The answer to a question, with its reason.
     Decision(AccessQuestion),
-    /// The quotas of users, by principal and then by kind. Clients of release 0.3.0 know no other ones.
+    /// The quotas of users, by principal and then by kind.
     UserQuotas,
     /// All quotas, by entity and then by kind.
     Quotas,

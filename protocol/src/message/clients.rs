@@ -81,7 +81,7 @@ tables! {
         total: u32,
         /// Sorted by traffic, descending.
         connections: Vec<ClientConnection>,
-        /// The largest accounts that match the filter, or have a listed connection. `None` from release 0.3.0.
+        /// The largest accounts that match the filter, or have a listed connection.
         accounts: Option<Vec<AccountUse>>,
     } where it {
         it.accounts.as_ref().map_or(0, Vec::len) <= CLIENT_ACCOUNTS_MAX => "client list: too many accounts",

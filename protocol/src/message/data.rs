@@ -342,7 +342,7 @@ pub enum OffsetSearch {
 }
 
 impl OffsetSearch {
-    /// On the wire, [`Self::Backlog`] is a search for this append time. A broker of release 0.3.0 then counts all offsets.
+    /// On the wire, [`Self::Backlog`] is a search for this append time.
     const BACKLOG_TIME: i64 = i64::MIN + 1;
 
     fn from_wire(search: u32, time: i64) -> Result<Option<Self>, MalformedError> {

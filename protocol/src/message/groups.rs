@@ -29,7 +29,7 @@ pub const GROUP_MEMBERS_MAX: usize = 1_000;
 pub const GROUP_PAGE_MAX: usize = 1_024;
 /// Maximum number of partitions that one member owns: all that a cluster may have.
 pub const MEMBER_PARTITIONS_MAX: usize = 200_000;
-/// Number of partitions for one member that clients and brokers of every release take.
+/// Number of partitions for one member that every client takes.
 pub const SMALL_ASSIGNMENT_PARTITIONS_MAX: usize = 12_000;
 /// Upper bound of the size of a partition in an assignment, without the name of its topic.
 pub const ASSIGNED_PARTITION_BYTES: usize = 128;
@@ -389,9 +389,9 @@ tables! {
         members: u32,
         /// Set for a group with Kafka's classic protocol, such as `consumer` or `connect`. Empty: the coordinator assigns.
         protocol_type: String,
-        /// The account that pays for the group's memory. Empty from a broker of release 0.3.0.
+        /// The account that pays for the group's memory.
         account: String,
-        /// Time since the group last had a member, a commit or a reset. 0 from a broker of release 0.3.0.
+        /// Time since the group last had a member, a commit or a reset.
         idle_ms: u64,
     };
 
@@ -428,7 +428,7 @@ impl Subscription {
         self.pattern.len() + self.topics.iter().map(|name| name.len() + 2).sum::<usize>()
     }
 
-    /// Whether clients and brokers of every release take a subscription of this size.
+    /// Whether every client takes a subscription of this size.
     #[must_use]
     pub fn is_small(&self) -> bool {
         self.pattern.len() <= SMALL_PATTERN_BYTES_MAX

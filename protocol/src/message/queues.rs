@@ -342,7 +342,7 @@ tables! {
         partition: PartitionId,
         /// Name of the queue.
         queue: String,
-        /// Longest wait. Brokers lower it to 60 s, and those of release 0.3.0 to 5 s.
+        /// Longest wait. Brokers lower it to 60 s.
         wait_ms: u32,
     } where it {
         is_queue_name(&it.queue) => "queue: invalid name",
@@ -436,7 +436,7 @@ tables! {
         queue: String,
         /// Unfinished records to list. Ignored without a name.
         oldest_max: u32,
-        /// Lists only records from this offset on. Release 0.3.0 ignores it.
+        /// Lists only records from this offset on.
         oldest_from: Offset,
     } where it {
         it.queue.is_empty() || is_queue_name(&it.queue) => "queue: invalid name",

@@ -12,7 +12,6 @@ pub const FIRST_BOUND_US: u64 = 8;
 /// Number of bounds: the last one is 4.2 s. One more bucket has no upper bound.
 pub const BOUNDS: usize = 20;
 
-/// Empty in the report of release 0.2.0.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Activity {
     /// Version of the broker's program.

@@ -299,46 +299,6 @@ impl BrokerReport {
     }
 }
 
-/// The report of release 0.2.0 ends before this field.
-fn read_activity(reader: &mut Reader<'_>) -> Result<Activity, DecodeError> {
-    if reader.is_at_end() { Ok(Activity::default()) } else { reader.get() }
-}
-
-/// The report of release 0.3.0 ends before this field. That release runs only on io_uring.
-fn read_io_backend(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError> {
-    if reader.is_at_end() { Ok("io_uring".into()) } else { reader.get() }
-}
-
-/// The report of release 0.3.0 ends before this field too.
-fn read_shortages(reader: &mut Reader<'_>) -> Result<Vec<ResourceUse>, DecodeError> {
-    if reader.is_at_end() { Ok(Vec::new()) } else { reader.get() }
-}
-
-/// The report of release 0.3.0 ends before this field.
-fn read_led_bytes(reader: &mut Reader<'_>) -> Result<LedBytes, DecodeError> {
-    if reader.is_at_end() { Ok(LedBytes::default()) } else { reader.get() }
-}
-
-/// The report of release 0.3.0 ends before this field.
-fn read_out_of_sync(reader: &mut Reader<'_>) -> Result<Vec<(LaneId, BrokerId)>, DecodeError> {
-    if reader.is_at_end() { Ok(Vec::new()) } else { reader.get() }
-}
-
-/// The report of release 0.3.0 ends before this field.
-fn read_healing(reader: &mut Reader<'_>) -> Result<Option<HealingStatus>, DecodeError> {
-    if reader.is_at_end() { Ok(None) } else { codec::read_optional(reader) }
-}
-
-/// The report of release 0.3.0 ends before this field.
-fn read_busy_lanes(reader: &mut Reader<'_>) -> Result<Vec<BusyLane>, DecodeError> {
-    if reader.is_at_end() { Ok(Vec::new()) } else { reader.get() }
-}
-
-/// The report of release 0.3.0 ends before this field.
-fn read_bucket(reader: &mut Reader<'_>) -> Result<Option<BucketReport>, DecodeError> {
-    if reader.is_at_end() { Ok(None) } else { codec::read_optional(reader) }
-}
-
 fn write_optional(writer: &mut Writer, value: &Option<u64>) {
     writer.optional(*value);
 }
@@ -353,14 +313,14 @@ fields!(BrokerReport {
     rates,
     topic_rates,
     queue_topics,
-    activity(read_activity, Writer::put),
-    io_backend(read_io_backend, Writer::put),
-    shortages(read_shortages, Writer::put),
-    led_bytes(read_led_bytes, Writer::put),
-    out_of_sync(read_out_of_sync, Writer::put),
-    healing(read_healing, codec::write_optional),
-    busy_lanes(read_busy_lanes, Writer::put),
-    bucket(read_bucket, codec::write_optional)
+    activity,
+    io_backend,
+    shortages,
+    led_bytes,
+    out_of_sync,
+    healing(codec::read_optional, codec::write_optional),
+    busy_lanes,
+    bucket(codec::read_optional, codec::write_optional)
 });
 fields!(Disk {
     path, used_bytes, live_bytes, free_bytes, reserve_bytes, seconds_until_full(Reader::optional, write_optional)

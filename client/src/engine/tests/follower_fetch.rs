@@ -101,7 +101,6 @@ fn consumers_inherit_the_rack_of_the_client() {
 #[test]
 fn refusing_follower_is_replaced_by_the_leader_for_some_seconds() {
     let mut cluster = racks();
-    // An older broker without follower fetches refuses in the same way.
     cluster.broker(3).follows_to = None;
     send(&mut cluster, 1..=2);
     let consumer = reader(&mut cluster, "c", 0);

@@ -16,7 +16,7 @@ use corelog_protocol::message::{HealingState, HealingStatus};
 use super::observation::{ClusterFacts, Follower, Observation};
 use super::report::{BrokerReport, Disk, Fault, Membership};
 use super::{Evaluator, Reporter};
-use crate::activity::{Activity, Backlog, ShardTotals};
+use crate::activity::{Backlog, ShardTotals};
 
 /// A cluster with one lane per broker and ten topics, as broker 1 sees it.
 struct Rig {
@@ -458,31 +458,4 @@ fn certificate_warns_before_its_end_and_is_critical_on_its_last_day() {
     );
     rig.reports[1].faults = vec![Fault::AuditDropped { dropped: 7, unstored: 0 }];
     assert_eq!(rig.after(1), "audit_dropped");
-}
-
-#[test]
-fn reports_of_earlier_releases_decode_without_their_missing_fields() {
-    let io_backend = "io_uring".into();
-    let report =
-        BrokerReport { wall_ms: 7, busy_percent: vec![3], io_backend, ..BrokerReport::default() };
-    let encoded = report.encode();
-
-    let mut missing = corelog_base::codec::Writer::new(1, 0);
-    let header_bytes = missing.written_bytes();
-    missing.put(&report.io_backend);
-    missing.put(&report.shortages);
-    missing.put(&report.led_bytes);
-    missing.put(&report.out_of_sync);
-    corelog_base::codec::write_optional(&mut missing, &report.healing);
-    missing.put(&report.busy_lanes);
-    corelog_base::codec::write_optional(&mut missing, &report.bucket);
-    let missing_in_0_3 = missing.written_bytes() - header_bytes;
-    missing.put(&Activity::default());
-    let missing_in_0_2 = missing.written_bytes() - header_bytes;
-
-    for missing_bytes in [missing_in_0_3, missing_in_0_2] {
-        let mut older = corelog_base::codec::Writer::new(1, 0);
-        older.items(&encoded[header_bytes..encoded.len() - missing_bytes]);
-        assert_eq!(BrokerReport::decode(&older.finish()).as_ref(), Ok(&report));
-    }
 }

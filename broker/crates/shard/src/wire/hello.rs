@@ -64,6 +64,13 @@ impl Connections {
             self.close(cx, conn, true);
             return;
         };
+        if hello.is_from_unsupported_release() {
+            let refusal = Refusal::new(
+                ErrorCode::Unsupported,
+                "this client is too old for the broker: upgrade it to release 0.4.0 or later",
+            );
+            return self.refuse_and_close(cx, conn, ticket, refusal);
+        }
         if cx.view.is_self_removed() {
             return self.refuse_and_close(cx, conn, ticket, REMOVED);
         }

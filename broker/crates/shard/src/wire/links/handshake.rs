@@ -14,8 +14,8 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, Incarnation};
 use corelog_protocol::message::ErrorReply;
 use corelog_protocol::peer::{
-    PEER_VERSION, PeerClaim, PeerHello, PeerHelloReply, PeerIdentity, PeerRelation,
-    UNDECIDED_PEER_VERSION, common_peer_version,
+    PEER_VERSION, PEER_VERSION_MIN, PeerClaim, PeerHello, PeerHelloReply, PeerIdentity,
+    PeerRelation, common_peer_version,
 };
 
 use super::copies::{OUTDATED, STILL_RUNNING, says_original_runs};
@@ -256,14 +256,14 @@ impl Connections {
         cx.counters.peer_hellos_refused += 1;
         let reason = format!(
             "broker {} has version {} of the protocol between brokers, and broker {} (corelogd {}) has version \
-             {PEER_VERSION}: upgrade all brokers by one version at a time",
+             {PEER_VERSION}: upgrade all brokers by one release at a time",
             hello.from.broker,
             hello.version,
             cx.config.broker,
             env!("CARGO_PKG_VERSION"),
         );
         let mut error = ErrorReply::new(ErrorCode::Unsupported, ticket.tag, &reason);
-        error.versions = (PEER_VERSION - 1, PEER_VERSION);
+        error.versions = (PEER_VERSION_MIN, PEER_VERSION);
         self.send_error(cx, conn, ticket.number, &error);
         self.close(cx, conn, true);
     }
@@ -363,10 +363,6 @@ impl Connections {
             session.phase = Phase::Open;
         }
         let version = hello.version.min(PEER_VERSION);
-        let relation = match relation {
-            PeerRelation::Undecided if version < UNDECIDED_PEER_VERSION => PeerRelation::Joining,
-            relation => relation,
-        };
         let reply = PeerHelloReply { version, from: identity(cx), relation };
         self.send_bytes(cx, conn, &reply.encode_frame());
     }

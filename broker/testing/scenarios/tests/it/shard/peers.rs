@@ -7,7 +7,9 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 use corelog_protocol::message::{ErrorReply, Hello, Status, StatusReply};
-use corelog_protocol::peer::{PEER_VERSION, PeerClaim, PeerHello, PeerHelloReply, PeerIdentity};
+use corelog_protocol::peer::{
+    PEER_VERSION, PEER_VERSION_MIN, PeerClaim, PeerHello, PeerHelloReply, PeerIdentity,
+};
 use corelog_shard::event::Event;
 use corelog_shard::test_access::Intervention;
 use corelog_sim::cluster::{Cluster, Said, address, number};
@@ -224,7 +226,7 @@ fn peer(world: &mut World, broker: u32) -> Client {
 
 #[test]
 fn brokers_one_version_apart_use_the_older_one() {
-    for version in [PEER_VERSION - 1, PEER_VERSION + 1] {
+    for version in [PEER_VERSION_MIN, PEER_VERSION + 1] {
         let mut world = lone_member();
         let other = world.connect(0);
         world.send(other, &PeerHello { version, ..hello(2) }.encode_frame());
@@ -244,6 +246,7 @@ fn invalid_broker_handshakes_are_refused() {
     let used = world.nodes[0].memory.used_bytes();
     let first = peer(&mut world, 2);
     for (bytes, code) in [
+        (bad(|hello| hello.version = PEER_VERSION_MIN - 1), ErrorCode::Unsupported),
         (bad(|hello| hello.version = PEER_VERSION + 2), ErrorCode::Unsupported),
         (bad(|hello| hello.from.cluster = ClusterId(1)), ErrorCode::WrongCluster),
         (bad(|hello| hello.from.broker = BrokerId(1)), ErrorCode::WrongCluster),

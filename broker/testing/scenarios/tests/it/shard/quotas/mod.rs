@@ -265,7 +265,7 @@ fn most_specific_quota_of_each_kind_holds_and_decides_which_clients_share_it() {
     ]);
     assert_eq!(accepted(&mut world), [false, true, false]);
 
-    // An older client gets only the quotas that it can decode.
+    // A client may ask for the quotas of users only.
     let admin = world.superuser(0);
     for (subject, count) in [(AccessSubject::UserQuotas, 1), (AccessSubject::Quotas, 4)] {
         let frame = world.call(admin, 1, &AccessDescribe { subject, skip: 0 });
