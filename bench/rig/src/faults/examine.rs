@@ -65,7 +65,7 @@ pub fn examine(
 }
 
 /// Reads every partition to its end. If that takes too long, the reading is incomplete.
-fn read_everything(
+pub fn read_everything(
     driver: &Corelog,
     partitions: &[Partition],
     content: &Content,

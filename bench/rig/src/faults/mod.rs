@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use corelog_protocol::Durability;
-pub use examine::{examine, is_proved, report};
+pub use examine::{examine, is_proved, read_everything, report};
 pub use fault::{Fault, Injector};
 
+use crate::PATIENCE;
 use crate::brokers::Brokers;
 use crate::drivers::corelog::Corelog;
 use crate::history::{CheckResult, History, Partition, Stream};
@@ -27,9 +28,6 @@ use crate::schedule::Plan;
 pub fn longest_outage(times: &[u64], from: u64, until: u64) -> Option<Duration> {
     outage::longest(0, times, from, until).map(|outage| outage.length)
 }
-
-/// How long partitions may be without service while all brokers run.
-pub const SERVICE_MAX: Duration = Duration::from_secs(30);
 
 /// Keys and level of each producer.
 const PRODUCERS: [(u64, Durability); 7] = [
@@ -108,9 +106,9 @@ pub fn wait_for_service(
             return Ok(begin.elapsed());
         }
         ensure!(
-            begin.elapsed() <= SERVICE_MAX,
+            begin.elapsed() <= PATIENCE,
             "NO SERVICE within {} s, though all brokers run: (topic, partition), level: {waiting:?}",
-            SERVICE_MAX.as_secs()
+            PATIENCE.as_secs()
         );
         std::thread::sleep(Duration::from_millis(5));
     }

@@ -6,9 +6,9 @@ use anyhow::{Result, ensure};
 
 use super::connection::Connection;
 use super::{Outcome, Pace, Shape, Span, Target, wire};
-use crate::os;
 use crate::os::{Epoll, Ready};
 use crate::schedule::{Plan, Schedule};
+use crate::{PATIENCE, os};
 
 /// Unanswered batches of a connection in an open loop. Further ones are sent later, and their latency counts from when
 /// they were due.
@@ -16,9 +16,6 @@ const OPEN_IN_FLIGHT_MAX: usize = 4096;
 
 /// Batches in a row before answers are read.
 const BURST_MAX: usize = 4096;
-
-/// How long the last answers may take.
-const DRAIN_MAX: Duration = Duration::from_secs(10);
 
 /// Runs the load on the calling thread, after pinning it to `cpu`.
 pub fn run(shape: &Shape, target: &Target, span: Span, cpu: Option<usize>) -> Result<Outcome> {
@@ -58,7 +55,7 @@ impl<'a> Generator<'a> {
         let epoll = Epoll::new()?;
         for (token, connection) in connections.iter().enumerate() {
             connection.socket.set_nonblocking(!is_blocking)?;
-            connection.socket.set_read_timeout(is_blocking.then_some(DRAIN_MAX))?;
+            connection.socket.set_read_timeout(is_blocking.then_some(PATIENCE))?;
             epoll.add(&connection.socket, token)?;
         }
         let start = Instant::now();
@@ -96,10 +93,10 @@ impl<'a> Generator<'a> {
                 return Ok(self.outcome);
             }
             ensure!(
-                now < self.measure_to + DRAIN_MAX,
-                "answers are missing 10 s after the end of the load"
+                now < self.measure_to + PATIENCE,
+                "answers are missing {PATIENCE:?} after the end of the load"
             );
-            let timeout = if has_ended { DRAIN_MAX } else { self.send_due()? };
+            let timeout = if has_ended { PATIENCE } else { self.send_due()? };
             ready.clear();
             if self.is_blocking {
                 ready.push(Ready { token: 0, readable: true });
@@ -150,7 +147,7 @@ impl<'a> Generator<'a> {
     /// Sends all batches that are due. Returns the time until the next one.
     fn send_due(&mut self) -> Result<Duration> {
         if self.schedule.is_none() {
-            return Ok(DRAIN_MAX);
+            return Ok(PATIENCE);
         }
         let now = Instant::now();
         let first = self.turn;

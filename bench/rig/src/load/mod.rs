@@ -18,10 +18,8 @@ use corelog_protocol::Durability;
 use corelog_protocol::ids::{PartitionId, ShardId};
 pub use generator::run;
 
+use crate::PATIENCE;
 use crate::latency::Latencies;
-
-/// How long a new topic may take until it has a leader.
-const LEADER_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Size and pace of a load.
 #[derive(Clone, Debug, PartialEq)]
@@ -87,7 +85,7 @@ impl Target {
         partitions: u32,
         level: Durability,
     ) -> Result<Self> {
-        let limit = Instant::now() + LEADER_TIME_MAX;
+        let limit = Instant::now() + PATIENCE;
         let mut refused = None;
         loop {
             for &address in addresses {

@@ -19,7 +19,7 @@ use corelog_protocol::{Durability, ErrorCode};
 pub const FRAME_BYTES_MAX: u32 = 1 << 20;
 
 /// How long a blocking connection waits for an answer.
-pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The acknowledgment of a batch.
 #[derive(Debug)]

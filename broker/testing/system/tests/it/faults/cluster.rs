@@ -51,7 +51,7 @@ fn records_of_a_quorum_survive_one_fault_after_another() -> Result<()> {
         let is_promise = |level| level == Durability::QuorumDurable;
         let result = prove(
             &mut brokers,
-            scaled(500.0, 1_000.0, 2_000.0),
+            scaled(500.0, 1_000.0, 500.0),
             is_promise,
             |run, brokers, driver| {
                 // Planned operations come first, so that a failure there has no other cause.

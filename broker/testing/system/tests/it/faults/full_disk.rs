@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use corelog::{
     Client, ConsumeError, Error, ErrorCode, Offset, Position, Record, TopicChanges, TopicSettings,
 };
+use corelog_rig::PATIENCE;
 use corelog_rig::brokers::Brokers;
 use corelog_rig::latency::median;
 
@@ -20,7 +21,6 @@ const SEGMENT_BYTES: u64 = 2 << 20;
 const DISK_BYTES: u64 = 96 << 20;
 /// Service counts as back when the brokers have taken this much: more than fits into the rest of their segments.
 const SERVICE_BYTES: usize = 16 << 20;
-const TIME_MAX: Duration = Duration::from_secs(60);
 
 const KEPT: &str = "kept";
 static BULK: [u8; 64 << 10] = [7; _];
@@ -95,7 +95,7 @@ fn retry<T>(request: impl Fn() -> Result<T, Error>) -> Result<T> {
     let begin = Instant::now();
     loop {
         match request() {
-            Err(_) if begin.elapsed() < TIME_MAX => std::thread::sleep(Duration::from_millis(100)),
+            Err(_) if begin.elapsed() < PATIENCE => std::thread::sleep(Duration::from_millis(100)),
             result => return Ok(result?),
         }
     }
@@ -137,7 +137,7 @@ impl Load {
         is_done: impl Fn(usize, bool) -> bool,
     ) -> Result<()> {
         let (producer, begin, mut bytes) = (self.client.producer(), Instant::now(), 0);
-        while begin.elapsed() < TIME_MAX {
+        while begin.elapsed() < PATIENCE {
             let value = (self.kept.len() as u64).to_le_bytes();
             let mut records =
                 vec![Record::to(topic).value(&BULK); SEGMENT_BYTES as usize / 4 / BULK.len()];
@@ -181,10 +181,10 @@ impl Load {
             let lost = || {
                 format!("topic {KEPT}, partition {partition}: offset {offset} is lost or changed")
             };
-            let record = match consumer.next_record(TIME_MAX) {
+            let record = match consumer.next_record(PATIENCE) {
                 // After a restart, the elections may outlast the client's timeout. The consumer continues by itself.
                 Err(ConsumeError { error: Error::Unreachable(_), .. })
-                    if begin.elapsed() < TIME_MAX =>
+                    if begin.elapsed() < PATIENCE =>
                 {
                     continue;
                 }

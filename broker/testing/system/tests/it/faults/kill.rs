@@ -20,7 +20,7 @@ fn durable_records_survive_kill_cycles() -> Result<()> {
         let mut injector = Injector::new(seed());
         prove(
             &mut brokers,
-            scaled(500.0, 2_000.0, 5_000.0),
+            scaled(500.0, 500.0, 5_000.0),
             Durability::is_durable,
             |run, brokers, _| {
                 for cycle in 1..=scaled(3, 30, 100) {

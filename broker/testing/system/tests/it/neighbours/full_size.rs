@@ -17,10 +17,10 @@ use corelog::group::GroupConfig;
 use corelog_kafka::message::*;
 use corelog_protocol::message::GROUPS_TOPIC;
 use corelog_rig::brokers::{Brokers, all_cores, base_config};
-use corelog_rig::kafka::{Connection, PATIENCE};
+use corelog_rig::kafka::Connection;
 use corelog_rig::load::admin::Admin;
 use corelog_rig::report::{Bounds, megabytes};
-use corelog_rig::{kafka, os, until};
+use corelog_rig::{PATIENCE, kafka, os, until};
 
 use crate::support::{corelogd, in_folder, scaled};
 

@@ -8,7 +8,7 @@ use anyhow::Result;
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::preamble::Preamble;
 use corelog_rig::load::wire;
-use corelog_rig::os;
+use corelog_rig::{PATIENCE, os};
 
 use super::connections::{connect, source};
 use super::frames::{Defect, Generator};
@@ -19,8 +19,6 @@ const FRAMES_PER_SECOND_MAX: f64 = 20_000.0;
 const FRAMES_MAX: u64 = 24;
 /// The broker closes a connection at the tenth defect that counts against it, and ignores the frames behind.
 const COUNTED_MAX: u32 = 9;
-/// After this time a connection counts as never closed.
-const CLOSING_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Numbers of frames and connections.
 #[derive(Clone, Default, Debug)]
@@ -73,7 +71,7 @@ fn send(address: SocketAddr, frames: u64, number: u64, start: Instant) -> Result
         let bytes = conversation(&mut generator, frames - sent.frames, &mut sent);
         let source = source((number as usize) << 8 | (sent.connections as usize & 0xff));
         let mut stream = connect(source, address)?;
-        stream.set_read_timeout(Some(CLOSING_TIME_MAX))?;
+        stream.set_read_timeout(Some(PATIENCE))?;
         sent.connections += 1;
         // Fails if the broker closes the connection before all is sent.
         let _ = stream.write_all(&bytes);
