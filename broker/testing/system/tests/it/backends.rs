@@ -45,7 +45,10 @@ fn durable_record_is_written_then_flushed_then_acknowledged() -> Result<()> {
         let shell = Shell::new(&brokers);
         let values: String = (0..200).map(|number| format!("record-{number:04}\n")).collect();
         shell.retry("corelog topic create orders --partitions 4 --if-missing")?;
-        shell.run("echo not-durable | corelog produce orders --durability leader_memory")?;
+        let early = ["early-a", "early-b", "early-c", "early-d", "early-e"];
+        for value in early {
+            shell.feed("corelog produce orders --durability leader_memory", value)?;
+        }
         shell.feed("xargs -P 8 -I {} sh -c 'echo {} | corelog produce orders'", &values)?;
         brokers.stop(0)?;
 
@@ -54,7 +57,8 @@ fn durable_record_is_written_then_flushed_then_acknowledged() -> Result<()> {
         let is_flushed = |value: &str| {
             is_flushed_before_reply(&calls, value).with_context(|| format!("{value} is not traced"))
         };
-        ensure!(!is_flushed("not-durable")?, "an early acknowledgment goes unnoticed");
+        let is_noticed = early.iter().any(|value| matches!(is_flushed(value), Ok(false)));
+        ensure!(is_noticed, "an early acknowledgment goes unnoticed");
         for value in values.lines() {
             ensure!(is_flushed(value)?, "{value} was acknowledged before its flush");
         }

@@ -9,10 +9,14 @@ use std::{fs, thread};
 use anyhow::{Context, Result, ensure};
 use corelog_rig::brokers::{Brokers, base_config};
 use corelog_rig::bucket::MinIo;
-use corelog_rig::faults::{Fault, Injector};
+use corelog_rig::drivers::corelog::Corelog;
+use corelog_rig::faults::{Fault, Injector, read_everything, report, wait_for_all};
+use corelog_rig::history::History;
 use corelog_rig::latency::median;
 use corelog_rig::os;
-use corelog_testhost::TestProcess;
+use corelog_rig::run::{Prepared, Progress};
+use corelog_rig::scenario::Scenario;
+use corelog_rig::schedule::Plan;
 
 use crate::support::bank::Bank;
 use crate::support::hosts::log_in;
@@ -84,36 +88,38 @@ fn soak(folder: &Path) -> Result<()> {
 
     let mut banks = Bank::open_both(&shell)?;
     let load = MixedLoad::start(&shell, round_time / 6)?;
-    let mut bench = start_bench(&shell, rounds as u32, round_time)?;
     let mut injector = Injector::new(seed());
     let mut samples: [Samples; 3] = Default::default();
 
-    for (round, disturbance) in CYCLE.into_iter().cycle().take(rounds).enumerate() {
-        let began = Instant::now();
-        banks.iter_mut().try_for_each(|bank| bank.send(20))?;
+    beside_lasting_clients(&mut brokers, round_time, |brokers| {
+        for (round, disturbance) in CYCLE.into_iter().cycle().take(rounds).enumerate() {
+            let began = Instant::now();
+            banks.iter_mut().try_for_each(|bank| bank.send(20))?;
 
-        // A read of the archive may fail during a fault, but must never be wrong.
-        let read = thread::scope(|scope| {
-            let reader = scope.spawn(|| shell.run(ARCHIVE_READERS[round / 3 % 2]));
-            disturb(disturbance, &mut injector, &mut brokers, &mut store, &mut banks)?;
-            anyhow::Ok(os::join(reader).ok())
-        })?;
-        ensure!(read.is_none_or(|read| read == archive), "the archive has other records");
+            // A read of the archive may fail during a fault, but must never be wrong.
+            let reader = ARCHIVE_READERS[injector.random.below(2) as usize];
+            let read = thread::scope(|scope| {
+                let reader = scope.spawn(|| shell.retry(reader));
+                disturb(disturbance, &mut injector, brokers, &mut store, &mut banks)?;
+                os::join(reader)
+            })?;
+            ensure!(read == archive, "`{reader}` misreads the archive");
 
-        shell.await_json("corelog cluster status", is_caught_up)?;
-        load.await_progress()?;
-        thread::sleep(round_time.saturating_sub(began.elapsed()));
-        brokers.check()?;
+            shell.await_json("corelog cluster status", is_caught_up)?;
+            load.await_progress()?;
+            thread::sleep(round_time.saturating_sub(began.elapsed()));
+            brokers.check()?;
 
-        for (at, samples) in samples.iter_mut().enumerate() {
-            samples.add(&brokers, at)?;
+            for (at, samples) in samples.iter_mut().enumerate() {
+                samples.add(brokers, at)?;
+            }
+            println!("after round {round}: {disturbance:?}");
         }
-        println!("after round {round}: {disturbance:?}");
-    }
+        Ok(())
+    })?;
 
     load.stop()?.verify(&shell)?;
     banks.iter_mut().try_for_each(Bank::verify)?;
-    ensure!(bench.wait()?.success(), "the bench has not verified its messages: see bench.log");
 
     eventually(|| shell.expect_nowhere("archived-record", "[1-3]/data"))?;
     for reader in ARCHIVE_READERS {
@@ -162,22 +168,32 @@ fn write_archive(shell: &Shell) -> Result<String> {
     Ok(archive)
 }
 
-/// Starts the one client that lives through all faults. It verifies each message, and reads all again at its end.
-fn start_bench(shell: &Shell, rounds: u32, round_time: Duration) -> Result<TestProcess> {
+/// Runs clients that live through all faults, and reads all their records again at the end.
+fn beside_lasting_clients(
+    brokers: &mut Brokers,
+    round_time: Duration,
+    faults: impl FnOnce(&mut Brokers) -> Result<()>,
+) -> Result<()> {
     // About 5 MB in each round seal a segment in each lane.
-    shell.run(&format!(
-        "corelog-bench run --rate {} --size 4KiB --partitions 6 --duration {:?} --print-scenario |
-            sed '/^\\[readers\\]/a backlog = true' >bench.toml",
-        1_200 / round_time.as_secs(),
-        (rounds + 1) * round_time,
-    ))?;
-    let bench = shell.spawn(
-        "corelog-bench run bench.toml --profile admin.profile --keep-topics --dir . --out bench \
-         --floor-seconds 0.1",
-        "bench.log",
-    )?;
-    shell.retry("grep ' p50 ' bench.log")?;
-    Ok(bench)
+    let per_second = 1_200.0 / round_time.as_secs_f64();
+    let mut scenario = Scenario::new(Plan::Constant { per_second }, f64::INFINITY);
+    scenario.messages.bytes = 4 << 10;
+    scenario.topics.partitions = 6;
+
+    let profile = brokers.add_load_user()?;
+    let driver = Corelog::connect(&brokers.addresses(), &profile, &scenario.messages)?;
+    let history = History::new(1, &scenario.streams());
+    let (_, finished) =
+        Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
+            faults(brokers)?;
+            wait_for_all(run, brokers)
+        })?;
+
+    let mut history = finished.results.history;
+    let partitions = scenario.partitions();
+    history.add_reading(read_everything(&driver, &partitions, history.content())?);
+    ensure!(report(&history.check(&partitions), &[]), "the lasting clients have lost records");
+    Ok(())
 }
 
 fn disturb(

@@ -59,6 +59,7 @@ fn minio_keeps_evicted_records_a_deleted_topic_and_a_lost_cluster() -> Result<()
         let (mut restored, shell) = prepare(&folder.join("restored"), 1, &store)?;
         let with_wrong_key = format!("AWS_SECRET_ACCESS_KEY=wrong corelogd restore {url} --list");
         shell.expect_refusal(&with_wrong_key, "SignatureDoesNotMatch")?;
+        // The search for secrets below covers this error too.
         shell.run(&format!("{with_wrong_key} 2>refusal.log || true"))?;
         shell.run(&format!("corelogd restore {url} --data 1/data --take-over"))?;
         restored.start_all()?;

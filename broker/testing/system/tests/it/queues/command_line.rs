@@ -95,7 +95,7 @@ fn finished_jobs_free_their_space_behind_a_delayed_one() -> Result<()> {
         shell.retry("corelog queue create jobs")?;
         shell.feed("corelog queue send jobs --delay 45d", "first")?;
         shell.run(&send_large_jobs(jobs))?;
-        accept_all(&shell)?;
+        shell.accept_all_jobs("wc")?;
         await_count(&shell, "jobs", "accepted", jobs)?;
 
         shell.await_megabytes("1/data", 199)?;
@@ -117,7 +117,7 @@ fn workers_free_a_full_disk() -> Result<()> {
 
         shell.retry("corelog queue create jobs")?;
         shell.expect_refusal(&format!("{} --timeout 5s", send_large_jobs(60_000)), "full")?;
-        accept_all(&shell)?;
+        shell.accept_all_jobs("wc")?;
 
         shell.retry("echo one | corelog queue send jobs --timeout 2s")?;
         shell.run(&send_large_jobs(20_000)).map(drop)
@@ -138,11 +138,6 @@ fn expect_fresh_jobs(shell: &Shell) -> Result<()> {
 /// A command that sends jobs of 10 KB.
 fn send_large_jobs(count: u64) -> String {
     format!("seq -f %010000.0f {count} | corelog queue send jobs")
-}
-
-fn accept_all(shell: &Shell) -> Result<()> {
-    shell.run("corelog queue receive jobs --accept --count 1000000 --wait 10s >/dev/null")?;
-    await_count(shell, "jobs", "waiting", 0)
 }
 
 /// Waits for a count of the queue of a topic with one partition.

@@ -1,4 +1,4 @@
-//! Five applications at once: a native producer, one of Kafka, a compacted topic, a consumer group and a work queue.
+//! Six applications at once: producers of both protocols and of a compacted topic, a group, a sender of jobs and a worker.
 //!
 //! Each runs `corelog` or kcat in *rounds*, so a test can choose the client's release. The rig's [`History`] judges the
 //! records of both producers.
@@ -171,8 +171,7 @@ impl Acknowledged {
             bail!("the group has skipped this record, or the topic has lost it: {record}");
         }
 
-        // The wait outlasts the leases of failed rounds.
-        let rest = shell.run("corelog queue receive jobs --count 1000000 --accept --wait 8s")?;
+        let rest = shell.accept_all_jobs("cat")?;
         let jobs = self.received_once(Application::Worker, &rest)?;
         for job in self.successful_rounds(Application::JobSender).flat_map(values) {
             ensure!(jobs.contains(job.as_str()), "job {job} is lost");

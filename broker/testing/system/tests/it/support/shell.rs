@@ -159,6 +159,21 @@ impl Shell {
         })
     }
 
+    /// Works off the queue `jobs`, until no job waits or is leased. Returns the jobs as the command `filter` prints them.
+    pub fn accept_all_jobs(&self, filter: &str) -> Result<String> {
+        let receive =
+            format!("corelog queue receive jobs --accept --count 1000000 --wait 1s | {filter}");
+        let mut jobs = String::new();
+        eventually(|| {
+            jobs += &self.run(&receive)?;
+            let counts = &self.json("corelog queue describe jobs")?["partitions"][0];
+            let is_empty = ["waiting", "leased", "retrying"].iter().all(|name| counts[name] == 0);
+            ensure!(is_empty, "the queue still has jobs: {counts}");
+            Ok(())
+        })?;
+        Ok(jobs)
+    }
+
     /// Disk space of the files that match a pattern. The cleaner may delete files meanwhile.
     pub fn megabytes(&self, pattern: &str) -> Result<u64> {
         let line = format!("du --total --block-size 1MB {pattern} | tail -n 1 | cut -f 1 || true");
