@@ -193,7 +193,8 @@ fn facts() -> Vec<String> {
     vec![
         format!("Rust {}", env!("CARGO_PKG_RUST_VERSION")),
         // The bench needs the newest kernel of all programs.
-        format!("Linux 5.{}", found("bench/Cargo.toml", r#""linux_5_(\d+)""#)),
+        format!("Linux 5.{}", found("bench/rig/Cargo.toml", r#""linux_5_(\d+)""#)),
+        found("broker/docs/internals/decisions/0039-one-build-and-one-kit.md", "So (the first .*)"),
         found(".ci/targets", "(x86-64 Linux)"),
         found(".ci/targets", "(64-bit ARM Linux)"),
         found("broker/testing/install/container", r"kcat -b (\S+)"),
