@@ -633,6 +633,12 @@ impl Log {
         self.common.events.pop_front()
     }
 
+    /// Whether `poll_event` would return an event.
+    #[inline]
+    pub fn has_events(&self) -> bool {
+        !self.common.events.is_empty()
+    }
+
     pub fn config(&self) -> &LogConfig {
         &self.common.config
     }

@@ -460,6 +460,11 @@ impl ControllerHandler<'_> {
 
     /// Appends waiting records of the group to the log. False if some still wait for space.
     pub fn append_records(&mut self, cx: &mut Cx<'_>) -> bool {
+        // Each step comes here, and a mutable borrow would keep the lane active.
+        if !self.controller.group.records.are_waiting() {
+            return true;
+        }
+
         let lane = &mut self.lanes[LANE];
         let result = self.controller.group.records.append_to(lane.log_mut(), &mut cx.io());
         if matches!(result, Err(AppendError::Busy | AppendError::Full)) {

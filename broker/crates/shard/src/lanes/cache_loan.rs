@@ -12,6 +12,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::LaneId;
 
 use super::lane::Lane;
+use super::lane_set::LaneSet;
 use crate::step::admission::admitted_bytes;
 use crate::{Cx, ShardConfig};
 
@@ -22,56 +23,81 @@ const MEASURE_EVERY: Nanos = Nanos::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct CacheLoan {
-    expire_at: Monotonic,
-    /// Heap bytes of the caches at the last expiry. With tiny batches they reach a third of the slots.
+    /// The cache of each lane, by the lane's index. These copies spare a step the look at resting lanes.
+    caches: Vec<CacheUse>,
+    /// Sums over `caches`.
+    cached_bytes: usize,
     list_bytes: usize,
+    expire_at: Monotonic,
     measured_at: Monotonic,
     /// Bytes that all lanes had written at `measured_at`.
     written_bytes: u64,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+struct CacheUse {
+    cached_bytes: usize,
+    /// Bytes on the heap. With tiny batches they reach a third of the slots.
+    list_bytes: usize,
+    oldest_surplus: Option<Monotonic>,
+}
+
 impl CacheLoan {
     /// Runs at the end of each step. It needs no timer: a shard without events needs no memory either.
     #[inline]
-    pub fn on_step_end(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane]) {
+    pub fn on_step_end(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane], active: &LaneSet) {
+        self.caches.resize(lanes.len(), CacheUse::default());
+        for lane in active.iter() {
+            self.recount(lanes, usize::from(lane.0));
+        }
+
         if cx.now.monotonic >= self.expire_at {
             self.expire(cx, lanes);
             self.follow_write_rate(cx, lanes);
-            self.list_bytes = lanes.iter().map(|lane| lane.log().cache_list_bytes()).sum();
         }
 
-        while self.is_too_large(cx, lanes) {
-            let with_surplus = lanes
-                .iter_mut()
-                .filter_map(|lane| Some((lane.log().oldest_cache_surplus()?, lane)));
-            let Some((written_at, lane)) = with_surplus.min_by_key(|(written_at, _)| *written_at)
-            else {
-                break;
-            };
-            lane.log_mut().evict_cache_surplus(cx.memory, written_at);
+        while self.is_too_large(cx) {
+            let caches = self.caches.iter().enumerate();
+            let oldest = caches.filter_map(|(at, cache)| Some((cache.oldest_surplus?, at))).min();
+            let Some((written_at, at)) = oldest else { break };
+            self.evict(cx, lanes, at, written_at);
         }
     }
 
     #[inline]
-    fn is_too_large(&self, cx: &Cx<'_>, lanes: &[Lane]) -> bool {
-        let used_bytes = cx.used_bytes() + self.list_bytes;
-        let cached_bytes_max = cached_bytes_max(cx.config);
-        // The caches are part of the used bytes, so most steps need no look at the lanes.
-        if used_bytes <= cached_bytes_max {
-            return false;
-        }
+    fn recount(&mut self, lanes: &[Lane], at: usize) {
+        let log = lanes[at].log();
+        let new = CacheUse {
+            cached_bytes: log.cached_bytes(),
+            list_bytes: log.cache_list_bytes(),
+            oldest_surplus: log.oldest_cache_surplus(),
+        };
+        let old = std::mem::replace(&mut self.caches[at], new);
+        self.cached_bytes = self.cached_bytes + new.cached_bytes - old.cached_bytes;
+        self.list_bytes = self.list_bytes + new.list_bytes - old.list_bytes;
+    }
 
-        let cached_bytes: usize = lanes.iter().map(|lane| lane.log().cached_bytes()).sum();
-        used_bytes > used_bytes_max(cx.config) || cached_bytes > cached_bytes_max
+    #[inline]
+    fn is_too_large(&self, cx: &Cx<'_>) -> bool {
+        cx.used_bytes() + self.list_bytes > used_bytes_max(cx.config)
+            || self.cached_bytes > cached_bytes_max(cx.config)
     }
 
     fn expire(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane]) {
         self.expire_at = cx.now.monotonic + EXPIRE_EVERY;
 
         let Some(written_until) = cx.now.monotonic.0.checked_sub(SURPLUS_AGE_MAX.0) else { return };
-        for lane in lanes {
-            lane.log_mut().evict_cache_surplus(cx.memory, Monotonic(written_until));
+        for at in 0..lanes.len() {
+            if self.caches[at].oldest_surplus.is_some_and(|oldest| oldest.0 <= written_until) {
+                self.evict(cx, lanes, at, Monotonic(written_until));
+            }
         }
+    }
+
+    /// An eviction gives the lane no work, so it may go on resting.
+    fn evict(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane], at: usize, written_until: Monotonic) {
+        lanes[at].log_mut().evict_cache_surplus(cx.memory, written_until);
+        self.recount(lanes, at);
     }
 
     fn follow_write_rate(&mut self, cx: &Cx<'_>, lanes: &mut [Lane]) {

@@ -10,7 +10,7 @@ use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::view::View;
 use corelog_health::report::Fault;
-use corelog_log::{Appended, Log, LogEvent, LossKind, LostFile, ReadId};
+use corelog_log::{Appended, Log, LossKind, LostFile, ReadId};
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset, PartitionId};
 use corelog_protocol::produce::StageTimes;
 use corelog_protocol::{Durability, ErrorCode};
@@ -20,7 +20,6 @@ use super::bulk::BulkWindow;
 use super::disk_move::RunningMove;
 use super::lost_ranges::LostRanges;
 use super::pending::{PendingAck, PendingAcks};
-use super::polled_log::PolledLog;
 use super::replication::ReplicaContext;
 use super::stage_clock::StageClock;
 use super::waiting::{Awaited, Source, WaitingBatches};
@@ -61,7 +60,7 @@ pub enum ReadOwner {
 /// The fields are open only to this folder, whose files have the lane's methods.
 pub struct Lane {
     pub(super) id: LaneId,
-    pub(super) log: PolledLog,
+    pub(super) log: Log,
     pub(super) state: LaneState,
     /// Recovery is complete: the log may be read, even if its directory fails later.
     pub(super) is_recovered: bool,
@@ -92,7 +91,7 @@ impl Lane {
     pub fn new(id: LaneId, log: Log) -> Self {
         Self {
             id,
-            log: PolledLog::new(log),
+            log,
             state: LaneState::Recovering,
             is_recovered: false,
             pending: PendingAcks::default(),
@@ -131,14 +130,18 @@ impl Lane {
         &mut self.log
     }
 
+    /// Whether the next step must look at this lane, even if it does not change it. Each question that is put only to the
+    /// active lanes needs a line here, and its answer must depend on nothing but the lane.
     #[inline]
-    pub fn log_deadline(&self) -> Option<Monotonic> {
-        self.log.next_deadline()
-    }
-
-    #[inline]
-    pub fn poll_log_event(&mut self) -> Option<LogEvent> {
-        self.log.poll_event()
+    pub(super) fn stays_active(&self) -> bool {
+        self.log.wants_turn()
+            || self.log.has_events()
+            || !self.waiting.is_empty()
+            || self.has_entries_to_send()
+            || self.log.transactions().has_unfinished()
+            || self.log.is_roll_waiting()
+            || self.log.is_zero_filling()
+            || self.log.is_cleaning()
     }
 
     #[inline]

@@ -1,4 +1,8 @@
 //! The lanes with a replica on this shard.
+//!
+//! A step looks only at the *active* lanes. Every mutable borrow makes a lane active, so no change can go unnoticed. The
+//! lane rests again at the end of a step that leaves it without work. A resting lane may have deadlines: the shard's timer
+//! knows the earliest, and `Event::Woken` makes all lanes active.
 
 pub mod batch;
 mod bulk;
@@ -6,6 +10,7 @@ mod cache_loan;
 pub mod disk_move;
 pub mod inspection;
 pub mod lane;
+mod lane_set;
 mod latency;
 pub mod leaderless;
 pub mod leftovers;
@@ -13,18 +18,20 @@ mod lost_ranges;
 pub mod own_batch;
 pub mod partitions;
 pub mod pending;
-mod polled_log;
 pub mod replication;
 pub mod stage_clock;
 pub mod waiting;
 
 use std::ops::{Index, IndexMut};
 
+use corelog_base::invariant;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::LaneId;
 
 use self::bulk::QuietProducers;
+pub(crate) use self::lane_set::LaneCursor;
+use self::lane_set::LaneSet;
 use crate::lanes::cache_loan::CacheLoan;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::latency::RecentLatency;
@@ -36,6 +43,7 @@ pub(crate) struct Lanes {
     /// The position of a lane is also the owner number in [`OpId`](corelog_base::io::disk::OpId)s, so lanes are never taken out.
     /// On shard 0 the first is the metadata lane.
     list: Vec<Lane>,
+    active: LaneSet,
     /// Position in `list` for each lane id. `None`: the lane has no replica here.
     indexes: Vec<Option<LaneIndex>>,
     /// Nothing is written to these data directories any more.
@@ -73,7 +81,46 @@ impl Lanes {
     }
 
     pub fn iter_mut(&mut self) -> std::slice::IterMut<'_, Lane> {
+        for lane in self.indexes() {
+            self.active.insert(lane);
+        }
         self.list.iter_mut()
+    }
+
+    /// The lanes that this step has changed, and those with work left from earlier steps.
+    #[inline]
+    pub fn active(&self) -> impl Iterator<Item = &Lane> {
+        self.active.iter().map(|lane| &self[lane])
+    }
+
+    /// Walks the same lanes for a caller that changes them.
+    #[inline]
+    pub fn next_active(&self, cursor: &mut LaneCursor) -> Option<LaneIndex> {
+        self.active.next(cursor)
+    }
+
+    #[inline]
+    pub fn is_active(&self, lane: LaneIndex) -> bool {
+        self.active.contains(lane)
+    }
+
+    /// Lets the lanes without work rest. The shard's timer must know their deadlines by now.
+    #[inline]
+    pub fn rest(&mut self) {
+        let mut cursor = LaneCursor::default();
+        while let Some(lane) = self.active.next(&mut cursor) {
+            if !self[lane].stays_active() {
+                self.active.remove(lane);
+            }
+        }
+    }
+
+    /// Checks in test builds that no lane has got work while it rested.
+    pub fn check_resting(&self) {
+        invariant!(
+            self.indexes().all(|lane| self.is_active(lane) || !self[lane].stays_active()),
+            "a resting lane has no work"
+        );
     }
 
     pub fn index_of(&self, lane: LaneId) -> Option<LaneIndex> {
@@ -85,7 +132,10 @@ impl Lanes {
         if self.indexes.len() <= at {
             self.indexes.resize(at + 1, None);
         }
-        self.indexes[at] = Some(self.next_index());
+        let index = self.next_index();
+        self.indexes[at] = Some(index);
+        self.active.grow_to(index);
+        self.active.insert(index);
         self.list.push(lane);
     }
 
@@ -124,7 +174,7 @@ impl Lanes {
     /// Takes back the memory that the tail caches may no longer keep.
     #[inline]
     pub fn trim_caches(&mut self, cx: &mut Cx<'_>) {
-        self.cache_loan.on_step_end(cx, &mut self.list);
+        self.cache_loan.on_step_end(cx, &mut self.list, &self.active);
     }
 
     /// A commit of some lane is durable. Records how long its write and its flush took.
@@ -144,7 +194,7 @@ impl Lanes {
     /// Closes all vote files. True when none is open.
     pub fn close_votes(&mut self, cx: &mut Cx<'_>) -> bool {
         let mut are_closed = true;
-        for lane in &mut self.list {
+        for lane in self.iter_mut() {
             are_closed &= lane.close_vote(cx);
         }
         are_closed
@@ -162,7 +212,7 @@ impl Lanes {
         if !self.failed_directories.contains(&directory) {
             self.failed_directories.push(directory);
         }
-        for lane in &mut self.list {
+        for lane in self.iter_mut() {
             if lane.log.config().directory == directory
                 && matches!(lane.state, LaneState::Serving | LaneState::Recovering)
             {
@@ -184,6 +234,7 @@ impl Index<LaneIndex> for Lanes {
 impl IndexMut<LaneIndex> for Lanes {
     #[inline]
     fn index_mut(&mut self, lane: LaneIndex) -> &mut Lane {
+        self.active.insert(lane);
         &mut self.list[usize::from(lane.0)]
     }
 }

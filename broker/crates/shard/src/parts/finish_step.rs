@@ -12,6 +12,7 @@ use corelog_protocol::ids::LaneId;
 use super::Parts;
 use crate::cluster::Controller;
 use crate::data::fetch::DamagedRead;
+use crate::lanes::LaneCursor;
 use crate::lanes::lane::{LaneState, ReadOwner, ReadRole};
 use crate::step::message::ShardMessage;
 use crate::step::timers::Tick;
@@ -86,6 +87,7 @@ impl Parts {
         self.recorder.on_step_end(cx, &self.lanes, self.connections.is_memory_awaited());
         self.order_turn(cx);
         self.order_wake(cx);
+        self.lanes.rest();
     }
 
     /// Runs the queues that are due. One run serves all requests since the last turn, with one batch of the journal.
@@ -103,8 +105,9 @@ impl Parts {
     #[inline]
     fn handle_log_events(&mut self, cx: &mut Cx<'_>) -> bool {
         let mut has_events = false;
-        for lane in self.lanes.indexes() {
-            while let Some(event) = self.lanes[lane].poll_log_event() {
+        let mut cursor = LaneCursor::default();
+        while let Some(lane) = self.lanes.next_active(&mut cursor) {
+            while let Some(event) = self.lanes[lane].log_mut().poll_event() {
                 has_events = true;
                 self.on_log_event(cx, lane, event);
             }
@@ -338,7 +341,10 @@ impl Parts {
                 || self.groups.wants_turn()
                 || has_paced_work
                 || has_bucket_work
-                || self.lanes.iter().any(|lane| lane.log().wants_turn() || lane.can_serve_waiting())
+                || self
+                    .lanes
+                    .active()
+                    .any(|lane| lane.log().wants_turn() || lane.can_serve_waiting())
         });
     }
 
@@ -347,13 +353,14 @@ impl Parts {
         let (now, is_stopping) = (cx.now.monotonic, self.lifecycle.is_stopping());
         self.timers.schedule(Tick::Connections, now, || {
             self.connections.wants_ticks()
-                || self.lanes.iter().any(|lane| !lane.waiting().is_empty())
+                || self.lanes.active().any(|lane| !lane.waiting().is_empty())
         });
         self.timers.schedule(Tick::Metadata, now, || {
             self.controller.as_ref().is_some_and(Controller::wants_ticks)
         });
         self.timers.schedule(Tick::Replicas, now, || {
-            !is_stopping && self.lanes.iter().any(|lane| lane.is_replicated() && !lane.is_closed())
+            !is_stopping
+                && self.lanes.active().any(|lane| lane.is_replicated() && !lane.is_closed())
         });
         self.timers.schedule(Tick::Placement, now, || {
             self.placement.is_unsettled() && !is_stopping && self.lifecycle.are_lanes_created()
@@ -384,10 +391,10 @@ impl Parts {
         for deletion in &self.deletions {
             include(Some(deletion.deadline()));
         }
-        for lane in self.lanes.iter() {
+        for lane in self.lanes.active() {
             // A log with a past deadline waits for the disk. Waking it at once would change nothing.
             let soon = now + Nanos::from_millis(LANE_WAKE_MS_MIN);
-            include(lane.log_deadline().map(|due| if due <= now { soon } else { due }));
+            include(lane.log().next_deadline().map(|due| if due <= now { soon } else { due }));
             include(Some(lane.pending().deadline_min()));
         }
         self.timers.order_wake(cx, earliest);

@@ -60,11 +60,11 @@ use crate::data::watch::{WatchHandler, Watches};
 use crate::hosted::groups::{Groups, GroupsHandler};
 use crate::hosted::queues::{Queues, QueuesHandler};
 use crate::hosted::transactions::Coordinators;
-use crate::lanes::Lanes;
 use crate::lanes::inspection::Inspector;
 use crate::lanes::leftovers::LEFTOVERS_OWNER;
 use crate::lanes::partitions::Partitions;
 use crate::lanes::replication::lane_of_vote;
+use crate::lanes::{LaneCursor, Lanes};
 use crate::observe::health::HealthExchange;
 use crate::observe::recorder::Recorder;
 use crate::route::{FanOuts, Forwards, Relays};
@@ -308,7 +308,9 @@ impl Parts {
         if self.groups.wants_turn() {
             self.groups.on_turn(cx);
         }
-        for lane in self.lanes.iter_mut() {
+        let mut cursor = LaneCursor::default();
+        while let Some(lane) = self.lanes.next_active(&mut cursor) {
+            let lane = &mut self.lanes[lane];
             lane.on_turn(cx.now.monotonic);
             lane.log_mut().on_turn(&mut cx.io());
         }
@@ -317,6 +319,7 @@ impl Parts {
     fn on_woken(&mut self, cx: &mut Cx<'_>) {
         let now = cx.now.monotonic;
         self.timers.on_woken();
+        self.lanes.check_resting();
         self.fetches.expire(now);
         self.relays.fail_unanswered(cx, &mut self.connections, None);
         self.connections.wake_exchanges(now);

@@ -13,6 +13,7 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, ShardId};
 use corelog_replica::{LaneMessage, LaneReport, Order, Replica};
 
 use super::Parts;
+use crate::lanes::LaneCursor;
 use crate::lanes::lane::ReadOwner;
 use crate::lanes::replication::{
     AppendOutcome, EpochStart, LeaderState, ReceivedEntries, Reopen, StoredVote, VoteEvent,
@@ -292,7 +293,8 @@ impl Parts {
 
     /// At the end of a step: sends new entries to followers at the latest when they go to the disk.
     pub(super) fn replicate_lanes(&mut self, cx: &mut Cx<'_>) {
-        for lane in self.lanes.indexes() {
+        let mut cursor = LaneCursor::default();
+        while let Some(lane) = self.lanes.next_active(&mut cursor) {
             if self.lanes[lane].has_entries_to_send() {
                 self.replicate_lane(cx, lane);
             }

@@ -184,7 +184,7 @@ impl Participants {
     pub fn has_work(&self, now: Monotonic, lanes: &Lanes) -> bool {
         match self.tick_at {
             Some(at) => at <= now || self.lanes.values().any(Participant::has_work),
-            None => lanes.iter().any(|lane| lane.log().transactions().has_unfinished()),
+            None => lanes.active().any(|lane| lane.log().transactions().has_unfinished()),
         }
     }
 

@@ -96,7 +96,7 @@ impl Lane {
         let Some(context) = &mut self.replica_context else { return AppendOutcome::Rejected };
         let may_use_reserve = context.inbox.may_use_reserve;
         let Some(replica) = context.replica_mut() else { return AppendOutcome::Rejected };
-        if !replica.accepts_entries(from, epoch, &append, &*self.log, cx.now.monotonic) {
+        if !replica.accepts_entries(from, epoch, &append, &self.log, cx.now.monotonic) {
             return AppendOutcome::Rejected;
         }
 
@@ -139,7 +139,7 @@ impl Lane {
         }
 
         // A message without entries may still bring a higher committed LSN.
-        let committed = replica.committed(&*self.log);
+        let committed = replica.committed(&self.log);
         self.log.set_committed(committed);
         AppendOutcome::All
     }
@@ -189,7 +189,7 @@ impl Lane {
     /// Sends the acknowledgment that this follower owes its leader, if one is due.
     pub fn send_due_ack(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         let Some(context) = &mut self.replica_context else { return };
-        let ack = context.replica_mut().and_then(|replica| replica.poll_ack(&*self.log));
+        let ack = context.replica_mut().and_then(|replica| replica.poll_ack(&self.log));
         if let Some((to, epoch, message)) = ack {
             self.send_message(cx, connections, to, epoch, &message, &[]);
         }
@@ -205,7 +205,7 @@ impl Lane {
             .follower()
             .is_some_and(|follower| follower.leader == from && follower.epoch == epoch)
         {
-            let log = &mut *self.log;
+            let log = &mut self.log;
             log.set_committed(replica.committed(log));
             self.log.adopt_log_starts(body, cleanable_end);
         }
@@ -241,7 +241,7 @@ impl Lane {
         let snapshot = LaneSnapshot::read(self.id, cx.memory.piece(payload));
         match snapshot.filter(|snapshot| snapshot.first() == first && snapshot.epoch() <= epoch) {
             Some(snapshot) => {
-                let is_accepted = replica.on_snapshot(from, epoch, first, end, &*self.log);
+                let is_accepted = replica.on_snapshot(from, epoch, first, end, &self.log);
                 if is_accepted {
                     context.accepted_snapshot = Some(Box::new(snapshot));
                 }

@@ -257,7 +257,7 @@ impl Lane {
         let now = cx.now.monotonic;
         let context = self.replica_context.as_mut();
         let append = context
-            .and_then(|context| context.replica_mut()?.append_message(to, first, &*self.log, now));
+            .and_then(|context| context.replica_mut()?.append_message(to, first, &self.log, now));
         let is_sent = append.is_some_and(|(epoch, append)| {
             let may_linger = self.log.is_lingering(first);
             let message = LaneMessage::Append(Append { may_linger, ..append });
@@ -296,7 +296,7 @@ impl Lane {
         for (to, next) in leader.due_commit_updates(self.log.is_disk_full(), now) {
             let context = self.replica_context.as_mut();
             let append = context.and_then(|context| {
-                context.replica_mut()?.append_message(to, next, &*self.log, now)
+                context.replica_mut()?.append_message(to, next, &self.log, now)
             });
             if let Some((epoch, append)) = append {
                 self.send_message(cx, connections, to, epoch, &LaneMessage::Append(append), &[]);

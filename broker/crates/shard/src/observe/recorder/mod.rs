@@ -88,9 +88,9 @@ impl Recorder {
         let now = cx.now.monotonic;
         self.core.on_step(now);
         self.memory_waits.set(now, is_memory_awaited);
-        self.rolls.set(now, lanes.iter().any(|lane| lane.log().is_roll_waiting()));
-        self.zero_fills.set(now, lanes.iter().any(|lane| lane.log().is_zero_filling()));
-        self.cleanings.set(now, lanes.iter().any(|lane| lane.log().is_cleaning()));
+        self.rolls.set(now, lanes.active().any(|lane| lane.log().is_roll_waiting()));
+        self.zero_fills.set(now, lanes.active().any(|lane| lane.log().is_zero_filling()));
+        self.cleanings.set(now, lanes.active().any(|lane| lane.log().is_cleaning()));
     }
 
     /// Records an appended batch whose producer gets its answer now.
