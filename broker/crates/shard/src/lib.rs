@@ -36,7 +36,8 @@
 //! | `step` | events, effects, the `Cx`, the memory budget, timers |
 //!
 //! Invariants:
-//! - A step does at most a slice of each kind of work (I25). The rest waits for the next `Event::Turn`, or is offloaded.
+//! - A step is short (I25). Backlogs share one slice in an `Event::Turn`, and costly batches are offloaded.
+//! - A step looks only at the lanes that it has changed, or that have work left. Only timers visit all lanes.
 //! - Every request is answered as long as its connection lives, except produce requests of level `none`.
 
 #![forbid(unsafe_code)]

@@ -11,6 +11,7 @@ use corelog_replica::ConfirmationTicket;
 use crate::cluster::ViewTicket;
 use crate::route::held_bytes;
 use crate::step::loan::{Loan, Places};
+use crate::step::turns::Demand;
 use crate::{Cx, LaneIndex};
 
 /// Requests that may wait on one shard.
@@ -108,9 +109,10 @@ impl Unconfirmed {
         self.wants_pass = !self.is_empty();
     }
 
+    /// A pass begins at once. The part that its first step leaves over is a backlog.
     #[inline]
-    pub fn has_work(&self) -> bool {
-        self.wants_pass || !self.unchecked.is_empty()
+    pub fn demand(&self) -> Demand {
+        if self.unchecked.is_empty() { Demand::turn_if(self.wants_pass) } else { Demand::Slice }
     }
 
     /// Takes the next request to look at.

@@ -22,7 +22,7 @@ use crate::lanes::partitions::Partitions;
 use crate::route::{refused_offsets, unknown_partition};
 use crate::step::loan::Loan;
 use crate::step::offload::TaskOwner;
-use crate::step::turns::Turns;
+use crate::step::turns::{Demand, Turns};
 use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
@@ -90,8 +90,8 @@ impl OffsetsJobs {
     }
 
     #[inline]
-    pub fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+    pub fn demand(&self) -> Demand {
+        self.ready.demand()
     }
 
     /// Repeats the call of the log that a request was waiting for.

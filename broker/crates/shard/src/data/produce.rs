@@ -40,6 +40,7 @@ use crate::observe::recorder::Recorder;
 use crate::route::unknown_partition;
 use crate::step::admission::Line;
 use crate::step::loan::QUIET_BYTES;
+use crate::step::pause::SmallCommit;
 use crate::wire::{Connections, Flow, Wait};
 use crate::{Cx, LaneIndex};
 
@@ -153,6 +154,13 @@ impl ProduceHandler<'_> {
             self.append_batch(cx, lane, &new)
         };
 
+        if cx.work.has_busy_account(cx.now.monotonic)
+            && outcome.is_ok()
+            && !is_bulk
+            && let Some(conn) = caller.conn()
+        {
+            self.pause_for_commit(cx, lane, &self.connections.paying_account(conn), &new);
+        }
         if matches!(outcome, Err(NotAppended::Costly)) {
             self.inspector.offload(cx, lane, &self.connections.subject_of(caller).account(), &new);
         }
@@ -308,6 +316,22 @@ impl ProduceHandler<'_> {
             return Err(NotAppended::Wait);
         }
         Ok(())
+    }
+
+    /// Keeps the slices of other accounts from delaying the commit of a batch that was just appended.
+    #[inline(never)]
+    pub(super) fn pause_for_commit(
+        &self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        account: &Account,
+        new: &NewBatch,
+    ) {
+        if new.produce.durability.is_durable() {
+            let end = self.lanes[lane].log().next_lsn();
+            let producer = Some(cx.work.payer(account));
+            cx.work.pause_for(cx.now.monotonic, SmallCommit { lane, end, producer });
+        }
     }
 
     /// Appends a checked batch, or finds that it is stored already. Either way `acks` takes over its caller.

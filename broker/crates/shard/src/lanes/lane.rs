@@ -25,6 +25,7 @@ use super::stage_clock::StageClock;
 use super::waiting::{Awaited, Source, WaitingBatches};
 use crate::Cx;
 use crate::lanes::leaderless::Leaderless;
+use crate::step::work::Inflow;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LaneState {
@@ -70,6 +71,8 @@ pub struct Lane {
     pending: PendingAcks,
     waiting: WaitingBatches,
     bulk: BulkWindow,
+    /// The entries that this replica receives as a follower.
+    copy_inflow: Inflow,
     pub(super) times: StageClock,
     /// Reads from the disk that are in flight, with the jobs that wait for them.
     pub(super) reads: BTreeMap<ReadId, ReadOwner>,
@@ -99,6 +102,7 @@ impl Lane {
             is_busy: false,
             waiting: WaitingBatches::default(),
             bulk: BulkWindow::default(),
+            copy_inflow: Inflow::default(),
             reads: BTreeMap::new(),
             reads_to_retry: VecDeque::new(),
             traffic: Traffic::default(),
@@ -162,6 +166,11 @@ impl Lane {
     #[inline]
     pub fn waiting_mut(&mut self) -> &mut WaitingBatches {
         &mut self.waiting
+    }
+
+    #[inline]
+    pub fn copy_inflow(&self) -> &Inflow {
+        &self.copy_inflow
     }
 
     /// The log is recovered, and can be read from now on.

@@ -69,9 +69,8 @@ impl Parts {
     /// Executes the waiting requests that are confirmed by now, and refuses those that cannot be.
     #[inline(never)]
     pub(super) fn run_confirmed(&mut self, cx: &mut Cx<'_>) {
-        let stop_at = cx.work.total().saturating_add(cx.work.slice(cx.now.monotonic));
         for _ in 0..REQUESTS_PER_STEP {
-            if cx.work.total() >= stop_at {
+            if !cx.work.has_slice() && !cx.work.has_prompt_room() {
                 break;
             }
             let Some(mut waiting) = self.unconfirmed.pop(cx) else { break };
@@ -83,9 +82,14 @@ impl Parts {
                     self.execute(cx, caller, request);
                     cx.set_payer(None);
 
+                    let work = cx.work.total() - work_before;
+                    if !cx.work.has_slice() {
+                        cx.work.count_prompt(work);
+                    }
+
                     // The connection's own turn has ended while the request waited.
                     if let Some(conn) = caller.conn() {
-                        self.connections.charge_work(cx, conn, cx.work.total() - work_before);
+                        self.connections.charge_work(cx, conn, work);
                     }
                 }
                 Ok(false) => self.unconfirmed.put_back(cx, waiting),

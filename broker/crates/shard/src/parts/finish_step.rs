@@ -1,11 +1,9 @@
 //! The end of each step: handles the events of the logs, runs fetches, sends replies, and orders the next turn and
-//! deadline.
+//! deadline. Unless the step has a slice, only prompt work runs here: see `step/turns.rs`.
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::memory::Piece;
-use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::LANE_WAKE_MS_MIN;
 use corelog_log::{LogEvent, LogFailure, Read, ReadId, RecoveryReport};
 use corelog_protocol::ids::LaneId;
 
@@ -16,6 +14,7 @@ use crate::lanes::LaneCursor;
 use crate::lanes::lane::{LaneState, ReadOwner, ReadRole};
 use crate::step::message::ShardMessage;
 use crate::step::timers::Tick;
+use crate::step::turns::Demand;
 use crate::step::work::cost;
 use crate::{Cx, LaneIndex};
 
@@ -24,7 +23,7 @@ impl Parts {
         if self.connections.is_reviewing() {
             self.connections.continue_review(cx);
         }
-        if self.connections.runnable_exchange_count() > 0 {
+        if self.connections.exchange_demand() == Demand::Turn {
             self.run_exchanges(cx);
         }
         if cx.bucket.take_wake() {
@@ -38,7 +37,7 @@ impl Parts {
             // A fetch session reads its changed partitions in the step that has committed them.
             self.run_exchanges(cx);
         }
-        if self.unconfirmed.has_work() {
+        if self.unconfirmed.demand() == Demand::Turn {
             self.run_confirmed(cx);
             has_read = true;
         }
@@ -46,13 +45,12 @@ impl Parts {
             self.run_transactions(cx);
             has_read = true;
         }
-        has_read |= self.run_ready_fetches(cx);
-        if self.offsets.has_ready() {
-            self.offsets().run_ready(cx);
-            while let Some((id, lane)) = self.offsets.take_damaged() {
-                let is_retriable = self.steps_down_for_damage(cx, lane);
-                self.offsets.end_at_corruption(id, is_retriable);
-            }
+        if self.fetches.demand() == Demand::Turn {
+            self.run_ready_fetches(cx);
+            has_read = true;
+        }
+        if self.offsets.demand() == Demand::Turn {
+            self.run_lookups(cx);
             has_read = true;
         }
         if self.groups().finish_step(cx) {
@@ -74,7 +72,7 @@ impl Parts {
         }
         self.deletions().answer_finished(cx);
         self.merge_parts(cx);
-        if self.connections.runnable_exchange_count() > 0 {
+        if self.connections.exchange_demand() == Demand::Turn {
             self.answer_exchanges(cx);
         }
         self.progress_stop(cx);
@@ -85,9 +83,10 @@ impl Parts {
         self.lanes.trim_caches(cx);
         self.connections.grant_freed_memory(cx);
         self.recorder.on_step_end(cx, &self.lanes, self.connections.is_memory_awaited());
-        self.order_turn(cx);
-        self.order_wake(cx);
+        self.schedule_ticks(cx);
+        self.order_turn_and_wake(cx);
         self.lanes.rest();
+        cx.work.end_step();
     }
 
     /// Runs the queues that are due. One run serves all requests since the last turn, with one batch of the journal.
@@ -237,11 +236,9 @@ impl Parts {
         self.place_lanes(cx);
     }
 
-    /// Runs queued fetches. Returns whether there were any.
-    fn run_ready_fetches(&mut self, cx: &mut Cx<'_>) -> bool {
-        let mut ran = false;
+    #[inline(never)]
+    pub(super) fn run_ready_fetches(&mut self, cx: &mut Cx<'_>) {
         while let Some((turn, id)) = self.fetches.begin_turn(cx) {
-            ran = true;
             cx.work.add(cost::REQUEST + self.fetches.partitions_of(id) as u64 * cost::PARTITION);
             while let Some(damaged) = self.fetches().run_fetch(cx, id) {
                 self.on_damaged_read(cx, damaged);
@@ -249,7 +246,15 @@ impl Parts {
             self.merge_parts(cx);
             self.fetches.end_turn(cx, turn);
         }
-        ran
+    }
+
+    #[inline(never)]
+    pub(super) fn run_lookups(&mut self, cx: &mut Cx<'_>) {
+        self.offsets().run_ready(cx);
+        while let Some((id, lane)) = self.offsets.take_damaged() {
+            let is_retriable = self.steps_down_for_damage(cx, lane);
+            self.offsets.end_at_corruption(id, is_retriable);
+        }
     }
 
     /// A read from the disk is complete.
@@ -324,32 +329,8 @@ impl Parts {
         }
     }
 
-    fn order_turn(&mut self, cx: &mut Cx<'_>) {
-        let now = cx.now.monotonic;
-        let has_paced_work = self.connections.has_paced_work(cx);
-        let has_bucket_work = cx.bucket.has_wake();
-        self.timers.order_turn(cx, || {
-            self.connections.ready_count() > 0
-                || self.connections.runnable_exchange_count() > 0
-                || self.connections.is_reviewing()
-                || self.fetches.has_ready()
-                || self.watches.has_work(&self.partitions, now)
-                || self.offsets.has_ready()
-                || self.unconfirmed.has_work()
-                || self.queues.is_due(now)
-                || self.inspector.wants_turn()
-                || self.groups.wants_turn()
-                || has_paced_work
-                || has_bucket_work
-                || self
-                    .lanes
-                    .active()
-                    .any(|lane| lane.log().wants_turn() || lane.can_serve_waiting())
-        });
-    }
-
-    /// Schedules the ticks that are wanted, and tells the driver the earliest deadline of all owners.
-    fn order_wake(&mut self, cx: &mut Cx<'_>) {
+    /// Schedules the ticks that are wanted. All lanes are active in the step of a tick, so a resting lane keeps its ticks.
+    fn schedule_ticks(&mut self, cx: &Cx<'_>) {
         let (now, is_stopping) = (cx.now.monotonic, self.lifecycle.is_stopping());
         self.timers.schedule(Tick::Connections, now, || {
             self.connections.wants_ticks()
@@ -367,36 +348,5 @@ impl Parts {
         });
         let wants_bucket_ticks = !is_stopping && self.wants_bucket_ticks(cx);
         self.timers.schedule(Tick::Bucket, now, || wants_bucket_ticks);
-
-        let mut earliest = Monotonic::NEVER;
-        let mut include = |deadline: Option<Monotonic>| {
-            earliest = earliest.min(deadline.unwrap_or(Monotonic::NEVER))
-        };
-        include(self.fetches.next_deadline());
-        include(Some(self.watches.next_run()).filter(|at| *at > now));
-        include(self.relays.next_deadline());
-        include(self.connections.next_exchange_wake());
-        include(self.connections.next_login_wake());
-        include(self.connections.next_quota_wake());
-        include(self.lifecycle.next_deadline(now));
-        // A stopping broker dials no other brokers.
-        if !is_stopping {
-            include(Some(self.connections.links().next_dial_at()));
-            include(self.groups.next_tick());
-            include(self.coordinators.next_tick());
-            include(self.participants.next_tick());
-            // Queues that are due get a turn instead.
-            include(self.queues.next_run().filter(|at| *at > now));
-        }
-        for deletion in &self.deletions {
-            include(Some(deletion.deadline()));
-        }
-        for lane in self.lanes.active() {
-            // A log with a past deadline waits for the disk. Waking it at once would change nothing.
-            let soon = now + Nanos::from_millis(LANE_WAKE_MS_MIN);
-            include(lane.log().next_deadline().map(|due| if due <= now { soon } else { due }));
-            include(Some(lane.pending().deadline_min()));
-        }
-        self.timers.order_wake(cx, earliest);
     }
 }

@@ -161,6 +161,7 @@ impl Parts {
 
     fn begin_stop(&mut self, cx: &mut Cx<'_>) {
         // Acceptances since the last turn still reach the log.
+        cx.work.begin_last_slice();
         self.run_queues(cx);
         self.lifecycle.begin_stop(cx);
         if let Some(mut controller) = self.controller() {
@@ -199,6 +200,7 @@ impl Parts {
             self.coordinators().close_all(cx);
             self.participants.close_all(cx, &mut self.connections);
             // The results of Kafka's requests become responses only in a poll, and their connections may close below.
+            cx.work.begin_last_slice();
             self.answer_exchanges(cx);
         }
         let is_answered = self.forwards.is_empty()

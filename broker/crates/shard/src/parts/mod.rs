@@ -10,7 +10,9 @@
 //! | `admin` | the handler of each admin request |
 //! | `denial` | requests that the rules do not allow |
 //! | `confirm` | requests that wait until this broker knows that it is up to date |
-//! | `finish_step` | the end of each step: events of the logs, fetches, sends, the next deadline |
+//! | `finish_step` | the end of each step: events of the logs, prompt work, sends |
+//! | `waiters` | the one list of all work that waits |
+//! | `turn` | commits first, then one slice; the next turn and deadline |
 //! | `replication`, `damage` | inputs and orders of the lanes' replicas |
 //! | `transactions` | requests and messages of transactions |
 //! | `bucket` | orders to the bucket, and the messages of restore points |
@@ -36,6 +38,8 @@ mod receive;
 mod replication;
 pub mod test_access;
 mod transactions;
+mod turn;
+mod waiters;
 
 use corelog_api::transaction::CommitMessage;
 use corelog_api::{Caller, Callers, Request};
@@ -45,6 +49,8 @@ use corelog_log::OpIds;
 use corelog_protocol::ids::ShardId;
 
 use self::placement::PlacementState;
+use self::turn::TurnOrder;
+use self::waiters::each_waiter;
 use crate::admin::space::DiskSpace;
 use crate::admin::status::Counters;
 use crate::admin::unconfirmed::Unconfirmed;
@@ -60,11 +66,11 @@ use crate::data::watch::{WatchHandler, Watches};
 use crate::hosted::groups::{Groups, GroupsHandler};
 use crate::hosted::queues::{Queues, QueuesHandler};
 use crate::hosted::transactions::Coordinators;
+use crate::lanes::Lanes;
 use crate::lanes::inspection::Inspector;
 use crate::lanes::leftovers::LEFTOVERS_OWNER;
 use crate::lanes::partitions::Partitions;
 use crate::lanes::replication::lane_of_vote;
-use crate::lanes::{LaneCursor, Lanes};
 use crate::observe::health::HealthExchange;
 use crate::observe::recorder::Recorder;
 use crate::route::{FanOuts, Forwards, Relays};
@@ -114,6 +120,7 @@ pub(crate) struct Parts {
     /// Takes part in the metadata's Raft group. Only on shard 0.
     controller: Option<Controller>,
     timers: Timers,
+    turn_order: TurnOrder,
 }
 
 impl Parts {
@@ -292,43 +299,11 @@ impl Parts {
         self.lanes[LaneIndex(OpIds::owner(op))].log_mut().on_disk(&mut cx.io(), op, done);
     }
 
-    /// Handles `Event::Turn`: the driver has delivered all I/O that was ready. Queues run, connections that had used up
-    /// their share continue, and each log writes the batches that it has gathered.
-    fn on_turn(&mut self, cx: &mut Cx<'_>) {
-        cx.counters.turns += 1;
-        self.timers.on_turn();
-        cx.work.begin_round();
-        // The queues go first, so that waiting producers cannot keep a busy log from their journal.
-        self.run_queues(cx);
-        self.resume_waiting(cx);
-        self.inspector.on_turn();
-        if self.connections.has_paced_work(cx) {
-            self.connections.run_paced_work(cx);
-        }
-        if self.groups.wants_turn() {
-            self.groups.on_turn(cx);
-        }
-        let mut cursor = LaneCursor::default();
-        while let Some(lane) = self.lanes.next_active(&mut cursor) {
-            let lane = &mut self.lanes[lane];
-            lane.on_turn(cx.now.monotonic);
-            lane.log_mut().on_turn(&mut cx.io());
-        }
-    }
-
     fn on_woken(&mut self, cx: &mut Cx<'_>) {
         let now = cx.now.monotonic;
         self.timers.on_woken();
-        self.lanes.check_resting();
-        self.fetches.expire(now);
-        self.relays.fail_unanswered(cx, &mut self.connections, None);
-        self.connections.wake_exchanges(now);
-        self.connections.wake_logins(cx);
-        self.connections.wake_quotas(cx);
-        for lane in self.lanes.indexes() {
-            self.lanes[lane].log_mut().on_wake(&mut cx.io());
-            self.produce().expire_pending(cx, lane);
-        }
+        each_waiter(|waiter| (waiter.on_woken)(self, cx));
+
         if self.timers.take_due(Tick::Metadata, now) {
             self.tick_controller(cx);
         }
@@ -398,17 +373,8 @@ impl Parts {
 
     /// Whether no request is in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.fetches.is_empty()
-            && self.offsets.is_empty()
-            && self.deletions.is_empty()
-            && self.unconfirmed.is_empty()
-            && self.fan_outs.is_empty()
-            && self.forwards.is_empty()
-            && self.participants.is_idle()
-            && self.connections.open_request_count() == 0
-            && self.connections.runnable_exchange_count() == 0
-            && self.connections.next_exchange_wake().is_none()
-            && self.controller.as_ref().is_none_or(|controller| !controller.has_callers())
-            && self.lanes.iter().all(|lane| lane.pending().is_empty())
+        let mut is_idle = true;
+        each_waiter(|waiter| is_idle &= (waiter.is_idle)(self));
+        is_idle
     }
 }

@@ -127,20 +127,25 @@ impl Parts {
         true
     }
 
-    /// Gives one slice to the batches that wait for a lane, and one to the sessions that wait for their turn.
+    /// Gives the rest of the slice to the batches that wait for a lane.
     pub(super) fn resume_waiting(&mut self, cx: &mut Cx<'_>) {
-        let stop_at = cx.work.total().saturating_add(cx.work.slice(cx.now.monotonic));
-
-        // Each round begins at another queue, since the first one may use up the slice.
+        // Each slice begins at another queue, since the first one may use it up.
+        let first = self.turn_order.next_batch_slice();
         let lane_count = self.lanes.len() as u64;
-        for position in cx.work.round()..cx.work.round() + 2 * lane_count {
+        for position in first..first + 2 * lane_count {
             let lane = LaneIndex((position / 2 % lane_count) as u16);
             let awaited = if position.is_multiple_of(2) { Awaited::Space } else { Awaited::Window };
-            while cx.work.total() < stop_at && self.lanes[lane].can_serve(awaited) {
+            while cx.work.has_slice()
+                && self.lanes.is_active(lane)
+                && self.lanes[lane].can_serve(awaited)
+            {
                 self.serve_waiting(cx, lane, awaited);
             }
         }
+    }
 
+    /// Continues the sessions that wait for their turn.
+    pub(super) fn resume_connections(&mut self, cx: &mut Cx<'_>) {
         while let Some((turn, conn)) = self.connections.begin_turn(cx) {
             self.resume(cx, conn, Wait::Turn);
             self.connections.end_turn(cx, turn);

@@ -19,6 +19,7 @@ use crate::lanes::replication::{
     AppendOutcome, EpochStart, LeaderState, ReceivedEntries, Reopen, StoredVote, VoteEvent,
     send_heartbeats, view_of,
 };
+use crate::step::pause::SmallCommit;
 use crate::{Cx, LaneIndex};
 
 /// The outcome of the batch is open: the next leader may have it or not.
@@ -236,6 +237,17 @@ impl Parts {
             false => target.append_received(cx, &entries),
             true => AppendOutcome::Part(0),
         };
+
+        // A follower does not know the producers. It takes them for quiet while the whole lane is.
+        let now = cx.now.monotonic;
+        target.copy_inflow().add(now, entries.piece.len);
+        let is_awaited = entries.piece.len > 0 && !entries.append.may_linger;
+        if matches!(outcome, AppendOutcome::All) && is_awaited && !target.copy_inflow().is_bulk(now)
+        {
+            let end = target.log().next_lsn();
+            cx.work.pause_for(now, SmallCommit { lane, end, producer: None });
+        }
+
         match outcome {
             AppendOutcome::All => self.on_more_committed(lane),
             AppendOutcome::Part(used) => target.hold_received(cx, entries, used),

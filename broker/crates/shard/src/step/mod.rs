@@ -15,6 +15,7 @@ pub mod loan;
 pub mod log_config;
 pub mod message;
 pub mod offload;
+pub mod pause;
 pub mod timers;
 pub mod turns;
 pub mod work;

@@ -79,10 +79,10 @@ impl Timers {
         self.wake_at = Monotonic::NEVER;
     }
 
-    /// Asks the driver for a turn, unless one is on its way or not wanted.
+    /// Asks the driver for a turn, unless one is on its way.
     #[inline]
-    pub fn order_turn(&mut self, cx: &mut Cx<'_>, is_wanted: impl FnOnce() -> bool) {
-        if !self.is_turn_requested && is_wanted() {
+    pub fn order_turn(&mut self, cx: &mut Cx<'_>) {
+        if !self.is_turn_requested {
             self.is_turn_requested = true;
             cx.effects.push(Effect::Turn);
         }

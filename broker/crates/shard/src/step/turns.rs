@@ -1,31 +1,57 @@
-//! [`Turns`]: runnable work of one kind, such as fetches. It gets one slice in each round, which the accounts share.
+//! [`Turns`]: runnable work of one kind, such as fetches.
 //!
-//! A limit for each step would bound nothing: every reply that is sent causes another step before any socket is read.
+//! A few items of quiet accounts run in the step that has made them runnable. All others form the *backlog*, which runs
+//! only in slices. A limit for each step would bound nothing: every reply causes another step before any socket is read.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
 
 use corelog_base::account::{Account, FairQueue};
+use corelog_base::limits::SLICE_WORK;
 
+use super::work::Payer;
 use crate::Cx;
 
 #[derive(Debug)]
 pub(crate) struct Turns<T> {
-    /// Items whose account was not looked up yet. A lone item never enters `queue`.
-    arrived: Vec<T>,
-    queue: FairQueue<T>,
-    round: u64,
-    /// Work of the items in that round.
-    spent: u64,
+    /// Items whose account was not looked up yet.
+    arrived: VecDeque<T>,
+    backlog: FairQueue<(Rc<Payer>, T)>,
 }
 
 /// The turn of one item. All work until [`Turns::end`] is charged to its account.
 #[must_use]
 pub(crate) struct Turn {
-    account: Account,
+    payer: Rc<Payer>,
     work_before: u64,
+    is_in_slice: bool,
+}
+
+/// The condition under which work can go on, in rising order of urgency.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Demand {
+    None,
+    /// A backlog needs a slice, and so waits for the end of a pause.
+    Slice,
+    /// The work needs a turn, also during a pause. That turn must end the demand, or make progress.
+    Turn,
+}
+
+impl Demand {
+    #[inline]
+    pub fn slice_if(has_work: bool) -> Self {
+        if has_work { Self::Slice } else { Self::None }
+    }
+
+    #[inline]
+    pub fn turn_if(has_work: bool) -> Self {
+        if has_work { Self::Turn } else { Self::None }
+    }
 }
 
 impl<T> Default for Turns<T> {
     fn default() -> Self {
-        Self { arrived: Vec::new(), queue: FairQueue::default(), round: 0, spent: 0 }
+        Self { arrived: VecDeque::new(), backlog: FairQueue::default() }
     }
 }
 
@@ -33,12 +59,12 @@ impl<T> Turns<T> {
     /// Queues an item behind the others of its account.
     #[inline]
     pub fn push_back(&mut self, item: T) {
-        self.arrived.push(item);
+        self.arrived.push_back(item);
     }
 
     #[inline]
     pub fn len(&self) -> usize {
-        self.arrived.len() + self.queue.len()
+        self.arrived.len() + self.backlog.len()
     }
 
     #[inline]
@@ -46,43 +72,61 @@ impl<T> Turns<T> {
         self.len() == 0
     }
 
-    /// Takes an item of the account that has caused the least work. `None` also if the slice of this round is used up.
+    #[inline]
+    pub fn demand(&self) -> Demand {
+        if self.arrived.is_empty() {
+            Demand::slice_if(!self.backlog.is_empty())
+        } else {
+            Demand::Turn
+        }
+    }
+
+    /// Takes the next item that may run in this step. In a slice, its account is the one that has caused the least work.
     /// `account_of` returns `None` for an item that has ended meanwhile.
     #[inline]
     pub fn begin(
         &mut self,
-        cx: &Cx<'_>,
+        cx: &mut Cx<'_>,
         account_of: impl Fn(&T) -> Option<Account>,
     ) -> Option<(Turn, T)> {
-        if self.round != cx.work.round() {
-            self.round = cx.work.round();
-            self.spent = 0;
-        }
-        if self.is_empty() || self.spent >= cx.work.slice(cx.now.monotonic) {
-            return None;
+        let work_before = cx.work.total();
+        let is_in_slice = cx.work.has_slice();
+
+        while let Some(item) = self.arrived.pop_front() {
+            let Some(account) = account_of(&item) else { continue };
+            let payer = cx.work.payer(&account);
+
+            // In a slice only a lone item skips the fair queue. Otherwise new accounts could starve the backlog.
+            let runs_now = if is_in_slice {
+                self.is_empty()
+            } else {
+                cx.work.is_prompt(cx.now.monotonic, &payer)
+            };
+            if runs_now {
+                return Some((Turn { payer, work_before, is_in_slice }, item));
+            }
+            payer.enter_backlog();
+            self.backlog.push(&account, (payer, item));
         }
 
-        let work_before = cx.work.total();
-        let is_alone = self.len() == 1;
-        for item in self.arrived.drain(..) {
-            match account_of(&item) {
-                Some(account) if is_alone => return Some((Turn { account, work_before }, item)),
-                Some(account) => self.queue.push(&account, item),
-                None => {}
-            }
+        if !is_in_slice {
+            return None;
         }
-        let (account, item) = self.queue.pop()?;
-        Some((Turn { account, work_before }, item))
+        let (_, (payer, item)) = self.backlog.pop()?;
+        payer.leave_backlog();
+        Some((Turn { payer, work_before, is_in_slice }, item))
     }
 
     pub fn end(&mut self, cx: &mut Cx<'_>, turn: Turn) {
         let work = cx.work.total() - turn.work_before;
-        self.spent += work;
-        cx.work.charge_account(cx.now.monotonic, &turn.account, work);
+        cx.work.charge(cx.now.monotonic, &turn.payer, work);
+        if !turn.is_in_slice {
+            cx.work.count_prompt(work);
+        }
 
         // Work that delays no other item leaves no debt.
-        if !self.is_empty() || self.spent >= cx.work.slice(cx.now.monotonic) {
-            self.queue.spend(&turn.account, work);
+        if !self.is_empty() || work >= SLICE_WORK {
+            self.backlog.spend(turn.payer.account(), work);
         }
     }
 }

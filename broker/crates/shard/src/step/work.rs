@@ -5,7 +5,10 @@
 //! | Word | Meaning |
 //! | --- | --- |
 //! | round | The time from one `Event::Turn` to the next. The driver looks at all sockets in each round. |
-//! | slice | The work after which an account waits for the next round. Its last item may exceed the slice. |
+//! | slice | The work of a turn for all backlogs, or of one account's new requests in a round. Its last item may exceed the slice. |
+//! | busy | An account that has lately taken more than an eighth of the core. |
+//! | quiet | An account that is not busy, and has no backlog. |
+//! | prompt work | Work that runs in the step that has made it runnable, outside of a slice. |
 //! | payer | The counts of one account. A connection keeps its payer, and so needs no lookup. |
 
 use std::cell::Cell;
@@ -18,6 +21,17 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::SLICE_WORK;
 use corelog_base::planted::{Bug, is_planted};
 
+use super::pause::{Pause, SmallCommit};
+
+/// Prompt work after which a step leaves the rest to a slice. It is enough for the fetches of a few consumers.
+const PROMPT_WORK: u64 = SLICE_WORK / 4;
+/// Work of all accounts in a round, from which on new requests of busy accounts with a rival wait for their turn.
+const BUSY_ROUND_WORK: u64 = 2 * SLICE_WORK;
+/// An account's work is forgotten after this multiple of its duration. The account is busy while more than a slice is left.
+const LOAD_FACTOR: u64 = 8;
+const LOAD_BURST: Nanos = Nanos(LOAD_FACTOR * SLICE_WORK);
+/// An account is no longer busy after a rest of this length, however much it has done.
+const LOAD_MEMORY: Nanos = Nanos::from_millis(50);
 /// Work of all accounts in a round, from which on new requests wait for their turn.
 const ROUND_WORK: u64 = 8 * SLICE_WORK;
 /// Slices stay short for this long after two successive requests have come from different accounts.
@@ -76,6 +90,13 @@ pub struct Work {
     latest: Option<Rc<Payer>>,
     /// Several accounts are active until then.
     contested_until: Monotonic,
+    /// The latest `load_until` of all payers.
+    load_until: Monotonic,
+    /// The slice of this step ends when `total` reaches this. 0 in a step without a slice.
+    slice_end: u64,
+    /// Prompt work of this step.
+    prompt: u64,
+    pause: Pause,
 }
 
 /// The counts of one account.
@@ -85,6 +106,10 @@ pub(crate) struct Payer {
     by_round: Cell<Recent>,
     by_period: Cell<Recent>,
     inflow: Inflow,
+    /// The time at which the account's work so far is forgotten.
+    load_until: Cell<Monotonic>,
+    /// Items of the account in the backlogs of all `Turns`.
+    backlog_count: Cell<usize>,
 }
 
 /// The sums of the latest two of some numbered intervals.
@@ -129,14 +154,88 @@ impl Work {
         self.total += work;
     }
 
-    #[inline]
-    pub(crate) fn round(&self) -> u64 {
-        self.round
-    }
-
     pub(crate) fn begin_round(&mut self) {
         self.round += 1;
         self.total_before_round = self.total;
+    }
+
+    /// Lets backlogs run in the rest of this step.
+    pub(crate) fn begin_slice(&mut self, now: Monotonic) {
+        self.slice_end = self.total.saturating_add(self.slice(now));
+    }
+
+    /// Gives the backlogs a whole round in this step, whatever commits are in flight. For a shard that stops.
+    pub(crate) fn begin_last_slice(&mut self) {
+        self.pause = Pause::default();
+        self.slice_end = self.total + ROUND_WORK;
+    }
+
+    /// Whether another item of a backlog may begin.
+    #[inline]
+    pub(crate) fn has_slice(&self) -> bool {
+        self.total < self.slice_end && self.pause.awaited().is_none()
+    }
+
+    /// Whether a new item of this account may run without a slice.
+    #[inline]
+    pub(crate) fn is_prompt(&self, now: Monotonic, payer: &Payer) -> bool {
+        // A busy account without a rival delays only itself, but its items keep their order.
+        let is_contested = now < self.contested_until;
+        let may_pass = if is_contested { payer.is_quiet(now) } else { !payer.has_backlog() };
+        let spent = payer.by_round.get().at(self.round).current;
+        may_pass && self.has_prompt_room() && spent < self.slice(now)
+    }
+
+    #[inline]
+    pub(crate) fn has_prompt_room(&self) -> bool {
+        self.prompt < PROMPT_WORK
+    }
+
+    #[inline]
+    pub(crate) fn count_prompt(&mut self, work: u64) {
+        self.prompt += work;
+    }
+
+    #[inline]
+    pub(crate) fn end_step(&mut self) {
+        self.slice_end = 0;
+        self.prompt = 0;
+    }
+
+    #[inline]
+    pub(crate) fn has_busy_account(&self, now: Monotonic) -> bool {
+        self.load_until > now + LOAD_BURST
+    }
+
+    /// Pauses the slices for a commit, if its producer is quiet and another account is busy.
+    pub(crate) fn pause_for(&mut self, now: Monotonic, commit: SmallCommit) {
+        if self.has_busy_account(now) && self.gains_from_pause(now, &commit) {
+            // A follower learns only here that the busy account has a rival.
+            self.contested_until = now + RIVAL_FOR;
+            self.pause.begin(now, commit);
+        }
+    }
+
+    fn gains_from_pause(&self, now: Monotonic, commit: &SmallCommit) -> bool {
+        // The commit may need a message that waits on the link to another broker.
+        let are_links_waiting =
+            self.payers.get(&Account::Reserve).is_some_and(|payer| payer.has_backlog());
+        !are_links_waiting && commit.producer.as_ref().is_none_or(|payer| payer.is_quiet(now))
+    }
+
+    /// Ends a pause that is of no more use. Returns the deadline of one that goes on.
+    #[inline]
+    pub(crate) fn review_pause(
+        &mut self,
+        now: Monotonic,
+        is_complete: impl FnOnce(&SmallCommit) -> bool,
+    ) -> Option<Monotonic> {
+        let commit = self.pause.awaited()?;
+        let is_late = self.pause.deadline()? <= now;
+        if is_late || is_complete(commit) || !self.gains_from_pause(now, commit) {
+            self.pause.end(now);
+        }
+        self.pause.deadline()
     }
 
     pub(crate) fn payer(&mut self, account: &Account) -> Rc<Payer> {
@@ -155,9 +254,16 @@ impl Work {
     }
 
     #[inline]
-    pub(crate) fn charge(&self, now: Monotonic, payer: &Payer, work: u64) {
+    pub(crate) fn charge(&mut self, now: Monotonic, payer: &Payer, work: u64) {
         payer.by_round.update(|recent| recent.at(self.round).plus(work));
         payer.by_period.update(|recent| recent.at(now.0 / PERIOD.0).plus(work));
+
+        // The links to other brokers carry the commits of all accounts, and so never count as busy.
+        if !matches!(payer.account, Account::Reserve) {
+            let load = Nanos(LOAD_FACTOR * work);
+            payer.load_until.update(|until| (until.max(now) + load).min(now + LOAD_MEMORY));
+            self.load_until = self.load_until.max(payer.load_until.get());
+        }
     }
 
     pub(crate) fn charge_account(&mut self, now: Monotonic, account: &Account, work: u64) {
@@ -176,7 +282,14 @@ impl Work {
         // Waiting costs a copy of the request. An account without a rival is spared that for a whole round.
         let is_contested = now < self.contested_until;
         let spent = if is_contested { payer.by_round.get().at(self.round).current } else { 0 };
-        let left_in_round = ROUND_WORK.saturating_sub(self.total - self.total_before_round);
+
+        // Busy accounts stop early, so that the round is short and has room left for the quiet ones.
+        let must_yield = is_contested && payer.is_busy(now);
+        if must_yield && self.pause.awaited().is_some() {
+            return 0;
+        }
+        let round_work = if must_yield { BUSY_ROUND_WORK } else { ROUND_WORK };
+        let left_in_round = round_work.saturating_sub(self.total - self.total_before_round);
         left_in_round.min(self.slice(now).saturating_sub(spent))
     }
 
@@ -204,6 +317,29 @@ impl Payer {
     #[inline]
     pub fn inflow(&self) -> &Inflow {
         &self.inflow
+    }
+
+    pub(super) fn enter_backlog(&self) {
+        self.backlog_count.update(|count| count + 1);
+    }
+
+    pub(super) fn leave_backlog(&self) {
+        self.backlog_count.update(|count| count - 1);
+    }
+
+    #[inline]
+    fn has_backlog(&self) -> bool {
+        self.backlog_count.get() > 0
+    }
+
+    #[inline]
+    fn is_busy(&self, now: Monotonic) -> bool {
+        self.load_until.get() > now + LOAD_BURST
+    }
+
+    #[inline]
+    fn is_quiet(&self, now: Monotonic) -> bool {
+        !self.is_busy(now) && !self.has_backlog()
     }
 }
 

@@ -33,7 +33,7 @@ use super::{Connections, Unparsed};
 use crate::Cx;
 use crate::step::admission::Line;
 use crate::step::effect::Effect;
-use crate::step::turns::{Turn, Turns};
+use crate::step::turns::{Demand, Turn, Turns};
 use crate::step::work::cost;
 
 /// The tag of each ticket of a Kafka connection.
@@ -656,6 +656,11 @@ impl Connections {
         self.exchanges.runnable.len()
     }
 
+    #[inline]
+    pub fn exchange_demand(&self) -> Demand {
+        self.exchanges.runnable.demand()
+    }
+
     /// The time at which the next sleeping exchange continues.
     #[inline]
     pub fn next_exchange_wake(&self) -> Option<Monotonic> {
@@ -679,7 +684,7 @@ impl Connections {
     }
 
     /// Takes the connection whose exchange is polled next.
-    pub fn begin_exchange_turn(&mut self, cx: &Cx<'_>) -> Option<(Turn, Conn)> {
+    pub fn begin_exchange_turn(&mut self, cx: &mut Cx<'_>) -> Option<(Turn, Conn)> {
         self.exchanges
             .runnable
             .begin(cx, |conn| self.sessions.get(*conn).map(Session::paying_account))

@@ -126,7 +126,7 @@ impl Connections {
                 && (pacing.has_answers() || pacing.next_to_encode(cx).is_some())
     }
 
-    /// Does the work of one turn. The exchanges that may continue are polled at the end of the step.
+    /// Does the work of one turn. The exchanges that may continue become runnable.
     #[inline(never)]
     pub fn run_paced_work(&mut self, cx: &mut Cx<'_>) {
         if let Some((_, conn)) = self.pacing.turns.pop()

@@ -13,7 +13,7 @@ use corelog_base::limits::{BLOCK_BYTES, SLICE_WORK, SLOT_BYTES_MIN};
 use super::Connections;
 use super::session::{Role, Session, Wait};
 use crate::Cx;
-use crate::step::turns::Turn;
+use crate::step::turns::{Demand, Turn};
 use crate::step::work::{Inflow, Payer};
 
 /// Work of one connection in its turn. Several connections of an account fit into a slice.
@@ -82,7 +82,7 @@ impl Session {
 impl Connections {
     /// Charges work that a connection has caused outside of a turn.
     #[inline]
-    pub fn charge_work(&self, cx: &Cx<'_>, conn: Conn, work: u64) {
+    pub fn charge_work(&self, cx: &mut Cx<'_>, conn: Conn, work: u64) {
         let payer = self.sessions.get(conn).and_then(|session| session.work.payer.as_ref());
         if let Some(payer) = payer {
             cx.work.charge(cx.now.monotonic, payer, work);
@@ -105,14 +105,14 @@ impl Connections {
         inflow.is_bulk(now) || is_account_bulk && batch_bytes as usize > BLOCK_BYTES
     }
 
-    /// Number of connections that wait for their turn.
+    /// The demand of the connections that wait for their turn.
     #[inline]
-    pub fn ready_count(&self) -> usize {
-        self.ready.len()
+    pub fn demand(&self) -> Demand {
+        self.ready.demand()
     }
 
     /// Takes the connection whose turn it is.
-    pub fn begin_turn(&mut self, cx: &Cx<'_>) -> Option<(Turn, Conn)> {
+    pub fn begin_turn(&mut self, cx: &mut Cx<'_>) -> Option<(Turn, Conn)> {
         self.ready.begin(cx, |conn| self.sessions.get(*conn).map(Session::paying_account))
     }
 

@@ -39,7 +39,7 @@ use crate::lanes::partitions::{Partitions, Waiter};
 use crate::route::{CallerIndex, unknown_partition};
 use crate::step::lifecycle::Lifecycle;
 use crate::step::loan::{Loan, Places};
-use crate::step::turns::{Turn, Turns};
+use crate::step::turns::{Demand, Turn, Turns};
 use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
@@ -644,13 +644,13 @@ impl Fetches {
     }
 
     #[inline]
-    pub fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+    pub fn demand(&self) -> Demand {
+        self.ready.demand()
     }
 
     /// Takes the fetch that runs next.
     #[inline]
-    pub fn begin_turn(&mut self, cx: &Cx<'_>) -> Option<(Turn, JobId)> {
+    pub fn begin_turn(&mut self, cx: &mut Cx<'_>) -> Option<(Turn, JobId)> {
         self.ready.begin(cx, |id| self.jobs.get(*id).map(|job| job.loan.account().clone()))
     }
 

@@ -47,7 +47,7 @@ use super::host::{Host, Leadership, Serving};
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
-use crate::step::turns::Turns;
+use crate::step::turns::{Demand, Turns};
 use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
@@ -180,8 +180,8 @@ impl Queues {
     }
 
     #[inline]
-    pub fn is_due(&self, now: Monotonic) -> bool {
-        !self.due.is_empty() || self.next_run().is_some_and(|at| at <= now)
+    pub fn demand(&self, now: Monotonic) -> Demand {
+        if self.next_run().is_some_and(|at| at <= now) { Demand::Turn } else { self.due.demand() }
     }
 
     pub fn usage(&self) -> Usage {

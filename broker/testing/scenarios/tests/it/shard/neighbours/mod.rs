@@ -2,6 +2,7 @@
 
 mod borrowed;
 mod disk_space;
+mod small_commits;
 mod stored_state;
 mod transactions;
 mod work;

@@ -29,7 +29,7 @@ use crate::shard::data::fetch_of;
 
 const VERSION: i16 = 9;
 
-fn native(world: &mut World, shard: usize, application: &str) -> Client {
+pub(super) fn native(world: &mut World, shard: usize, application: &str) -> Client {
     let client = world.connect(shard);
     world.call(client, 1, &Hello::new(application));
     client
@@ -92,7 +92,7 @@ fn run_held_tasks(world: &mut World) {
 }
 
 /// The work of shard 0 from now until this client has an answer.
-fn work_until_answered(world: &mut World, client: Client) -> u64 {
+pub(super) fn work_until_answered(world: &mut World, client: Client) -> u64 {
     let before = world.nodes[0].shard.work().total();
     let mut is_answered = false;
     world.run_until(|world| {

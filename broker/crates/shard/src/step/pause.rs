@@ -1,0 +1,85 @@
+//! [`Pause`]: the time in which no slice begins, because the small commit of a quiet producer is in flight.
+//!
+//! Such a commit needs the shard three more times: for its write, its flush and its acknowledgment. Without a pause it
+//! would wait for a slice each time.
+
+use std::rc::Rc;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::ids::Lsn;
+
+use super::work::Payer;
+use crate::LaneIndex;
+
+/// A slice adds little to a commit that takes longer than this.
+const PAUSE_MAX: Nanos = Nanos::from_millis(1);
+/// The gap after a pause is this many times as long. So pauses take at most a third of the time.
+const GAP_FACTOR: u64 = 2;
+
+/// The entries that a pause waits for.
+#[derive(Debug)]
+pub(crate) struct SmallCommit {
+    pub lane: LaneIndex,
+    pub end: Lsn,
+    /// `None` on a follower, which does not know the producer.
+    pub producer: Option<Rc<Payer>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Pause {
+    /// `None` between two pauses.
+    awaited: Option<SmallCommit>,
+    began_at: Monotonic,
+    gap_until: Monotonic,
+}
+
+impl Pause {
+    /// Begins a pause unless it is too early. A running pause waits for the newer commit, but keeps its deadline.
+    pub fn begin(&mut self, now: Monotonic, commit: SmallCommit) {
+        if now < self.gap_until {
+            return;
+        }
+        if self.awaited.is_none() {
+            self.began_at = now;
+        }
+        self.awaited = Some(commit);
+    }
+
+    #[inline]
+    pub fn awaited(&self) -> Option<&SmallCommit> {
+        self.awaited.as_ref()
+    }
+
+    /// The latest end of the running pause.
+    #[inline]
+    pub fn deadline(&self) -> Option<Monotonic> {
+        self.awaited.as_ref().map(|_| self.began_at + PAUSE_MAX)
+    }
+
+    pub fn end(&mut self, now: Monotonic) {
+        // A late timer lengthens the gap too. But a pause without a backlog has no timer, and may end much later.
+        let length = now.since(self.began_at).min(2 * PAUSE_MAX.0);
+        self.gap_until = now + Nanos(GAP_FACTOR * length);
+        self.awaited = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endless_small_commits_pause_a_third_of_the_time() {
+        let mut pause = Pause::default();
+        let mut paused_count = 0;
+        for tick in 0..300 {
+            let now = Monotonic(tick * PAUSE_MAX.0 / 10);
+            pause.begin(now, SmallCommit { lane: LaneIndex(1), end: Lsn(tick), producer: None });
+            if pause.deadline().is_some_and(|deadline| deadline <= now) {
+                pause.end(now);
+            }
+            paused_count += u32::from(pause.awaited().is_some());
+        }
+        assert_eq!(paused_count, 100);
+    }
+}
