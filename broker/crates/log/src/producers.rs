@@ -26,6 +26,7 @@
 mod by_age;
 mod forgotten;
 mod ownership;
+mod slots;
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -40,6 +41,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::PartitionProducer;
 use corelog_protocol::produce::PreviousSequence;
 use forgotten::Forgotten;
+use slots::Slots;
 
 use super::format::owners::{
     OWNER_INDEX_BYTES, OWNERS_FIXED_BYTES, OwnerList, PairOwner, ProducerOwners, name_bytes_bound,
@@ -168,8 +170,7 @@ pub struct Producers {
     by_key: BTreeSet<(PartitionId, ProducerId, u32)>,
     /// Pairs beyond the first one of their partition and id.
     shared_count: usize,
-    slots: Vec<Producer>,
-    free: Vec<u32>,
+    slots: Slots<Producer>,
     by_age: ByAge,
     /// The latest `Owner` entry, until its batch follows.
     announced: Option<PairOwner>,
@@ -190,8 +191,7 @@ impl Producers {
         Self {
             by_key: BTreeSet::new(),
             shared_count: 0,
-            slots: Vec::new(),
-            free: Vec::new(),
+            slots: Slots::new(),
             by_age: ByAge::default(),
             announced: None,
             count_max: count_max.max(1),
@@ -289,7 +289,7 @@ impl Producers {
             };
         };
 
-        let producer = &self.slots[at as usize].pair;
+        let producer = &self.slots[at].pair;
         if batch.epoch != producer.epoch {
             // A new epoch begins with sequence 0, and fences all earlier ones.
             return match (batch.epoch > producer.epoch, is_first) {
@@ -333,7 +333,7 @@ impl Producers {
         sender: &Account,
     ) -> DedupResult {
         let own = self.find(batch.partition, batch.producer, sender);
-        let known = own.map(|at| &self.slots[at as usize].pair);
+        let known = own.map(|at| &self.slots[at].pair);
         let Some(producer) = known.filter(|producer| producer.epoch < batch.epoch) else {
             // The producer is unknown, or has already written in the later epoch. That epoch's first batch was checked
             // as below.
@@ -355,7 +355,7 @@ impl Producers {
         self.by_key
             .range((partition, *producers.start(), 0)..=(partition, *producers.end(), u32::MAX))
             .map(|(.., at)| {
-                let pair = &self.slots[*at as usize].pair;
+                let pair = &self.slots[*at].pair;
                 let last = pair.latest();
                 PartitionProducer {
                     producer: pair.producer,
@@ -387,12 +387,12 @@ impl Producers {
         if self.announced_owner(batch).is_some() {
             self.announced = None;
         }
-        self.slots[at as usize].pair.push(batch.epoch, known);
+        self.slots[at].pair.push(batch.epoch, known);
         self.touch(at);
     }
 
     fn touch(&mut self, at: u32) {
-        self.slots[at as usize].time = self.now;
+        self.slots[at].time = self.now;
         self.by_age.touch(at);
     }
 
@@ -425,7 +425,7 @@ impl Producers {
         }
         let owners = self.by_age.owners();
         let displaced = owners.displaced_by(writer);
-        let oldest = &self.slots[self.by_age.oldest_of(&displaced)? as usize];
+        let oldest = &self.slots[self.by_age.oldest_of(&displaced)?];
         if self.now.saturating_sub(oldest.time) > RECENT_MS {
             return Some(displaced);
         }
@@ -433,7 +433,7 @@ impl Producers {
         // Many departed clients can fill the table, none of them large. A small writer needs its live pairs more than they do.
         if displaced == *writer {
             let idlest = self.by_age.oldest()?;
-            let is_idle = self.now.saturating_sub(self.slots[idlest as usize].time) > RECENT_MS;
+            let is_idle = self.now.saturating_sub(self.slots[idlest].time) > RECENT_MS;
             let is_tenant_small = owners.held_by_tenant(&writer.tenant()) <= self.count_max / 16;
             return Some(if is_idle && is_tenant_small {
                 self.by_age.owner(idlest).clone()
@@ -457,7 +457,7 @@ impl Producers {
     ) {
         for _ in 0..spared_max {
             let Some(at) = oldest(&self.by_age) else { return };
-            let Pair { partition, producer, .. } = self.slots[at as usize].pair;
+            let Pair { partition, producer, .. } = self.slots[at].pair;
             if transactions.get(producer).and_then(|open| open.first_offset(partition)).is_none() {
                 return self.evict(at);
             }
@@ -472,17 +472,7 @@ impl Producers {
         }
         self.shared_count += usize::from(self.is_used(pair.partition, pair.producer));
 
-        let producer = Producer { pair, time: self.now };
-        let at = match self.free.pop() {
-            Some(at) => {
-                self.slots[at as usize] = producer;
-                at
-            }
-            None => {
-                self.slots.push(producer);
-                self.slots.len() as u32 - 1
-            }
-        };
+        let at = self.slots.insert(Producer { pair, time: self.now });
         self.by_age.insert(at, owner);
         self.by_key.insert((pair.partition, pair.producer, at));
     }
@@ -496,7 +486,7 @@ impl Producers {
     }
 
     fn evict(&mut self, at: u32) {
-        let Producer { pair, time } = &self.slots[at as usize];
+        let Producer { pair, time } = &self.slots[at];
         let owner = self.by_age.owner(at);
         self.forgotten.on_evicted(pair.producer, owner, *time, self.idle_ms_max);
         self.evicted += 1;
@@ -508,7 +498,7 @@ impl Producers {
     fn forget_idle(&mut self) {
         let cutoff = self.now.saturating_sub(self.idle_ms_max);
         while let Some(oldest) = self.by_age.oldest()
-            && self.slots[oldest as usize].time < cutoff
+            && self.slots[oldest].time < cutoff
         {
             self.forget(oldest);
         }
@@ -517,12 +507,12 @@ impl Producers {
 
     fn forget(&mut self, at: u32) {
         self.by_age.remove(at);
-        let Pair { partition, producer, .. } = self.slots[at as usize].pair;
+        let Pair { partition, producer, .. } = self.slots[at].pair;
         self.by_key.remove(&(partition, producer, at));
         if self.shared_count > 0 && self.is_used(partition, producer) {
             self.shared_count -= 1;
         }
-        self.free.push(at);
+        self.slots.free(at);
     }
 
     /// Upper bound for the owners in a checkpoint, in bytes.
@@ -539,7 +529,7 @@ impl Producers {
 
     /// The state for a checkpoint.
     pub fn image(&self) -> ProducersImage {
-        let pairs = self.by_age.oldest_first().map(|at| &self.slots[at as usize].pair);
+        let pairs = self.by_age.oldest_first().map(|at| &self.slots[at].pair);
         let mut image = ProducersImage::of(pairs);
         image.count_max = self.count_max as u32;
         (image.forgotten, image.lost_time) = self.forgotten.export(self.skipped_ms());
