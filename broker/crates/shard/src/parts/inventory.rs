@@ -16,8 +16,10 @@ use crate::data::transactions;
 use crate::step::effect::Effects;
 use crate::{Cx, LaneIndex, Shard};
 
-/// Partitions and groups that one slice looks at.
+/// Partitions that one slice looks at.
 const SLICE_ITEMS: usize = 2_048;
+/// The summary of a group takes about 3 µs, and so counts as this many partitions.
+const ITEMS_PER_GROUP: usize = 32;
 /// Problems that one shard reports: of groups, and again of queues.
 const FAULTS_MAX: usize = 8;
 
@@ -84,7 +86,10 @@ impl Parts {
                 Stage::Partitions { lane, position } => {
                     self.collect_partitions(lane, position, room)
                 }
-                Stage::Groups { home } => self.collect_groups(cx, home, room, groups_max),
+                Stage::Groups { home } => {
+                    let count_max = room.div_ceil(ITEMS_PER_GROUP);
+                    ITEMS_PER_GROUP * self.collect_groups(cx, home, count_max, groups_max)
+                }
                 Stage::Queues { from } => self.collect_queues(cx, from, room),
                 Stage::Complete => return true,
             };
