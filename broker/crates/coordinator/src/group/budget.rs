@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use corelog_base::limits::GROUP_SLICE_WORK;
+use corelog_base::limits::{GROUP_SLICE_WORK, SLICE_WORK};
 
 /// Cost of looking up one topic or partition, with its rights.
 pub const ITEM_UNITS: usize = 500;
@@ -20,6 +20,7 @@ pub struct WorkBudget(Rc<Meter>);
 #[derive(Debug, Default)]
 struct Meter {
     slice_units: Cell<u64>,
+    has_backlog: Cell<bool>,
     uncounted: Cell<Work>,
 }
 
@@ -38,7 +39,19 @@ impl WorkBudget {
     /// A piece of work may begin unless this holds. So a slice exceeds the budget by one piece at most.
     #[inline]
     pub fn is_spent(&self) -> bool {
-        self.spent_units() >= GROUP_SLICE_WORK
+        // A long slice lets most joins finish at once. But a backlog fills every slice, and would delay each record.
+        let units_max = if self.has_backlog() { SLICE_WORK } else { GROUP_SLICE_WORK };
+        self.spent_units() >= units_max
+    }
+
+    /// Whether the last turn has left groups waiting.
+    #[inline]
+    pub fn has_backlog(&self) -> bool {
+        self.0.has_backlog.get()
+    }
+
+    pub fn set_backlog(&self, has_backlog: bool) {
+        self.0.has_backlog.set(has_backlog);
     }
 
     /// Begins the next slice.
@@ -69,5 +82,20 @@ impl WorkBudget {
 
     pub(super) fn count_assignment(&self) {
         self.0.uncounted.update(|work| Work { assignments: work.assignments + 1, ..work });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slice_is_short_while_groups_wait() {
+        let budget = WorkBudget::default();
+        budget.spend(SLICE_WORK as usize);
+        assert!(!budget.is_spent());
+
+        budget.set_backlog(true);
+        assert!(budget.is_spent());
     }
 }

@@ -64,8 +64,6 @@ pub(crate) struct Groups {
     paused: Nanos,
     wall: WallWatch,
     budget: WorkBudget,
-    /// Whether the last slice has left groups waiting.
-    has_waiting: bool,
     /// The home that has got the last slice. The homes take turns.
     last_served: PartitionId,
     /// Open connections, also of other shards, on which a heartbeat has arrived.
@@ -126,7 +124,7 @@ impl Groups {
     /// Whether groups may be waiting for [`Self::on_turn`].
     #[inline]
     pub fn wants_turn(&self) -> bool {
-        self.has_waiting || self.budget.is_spent()
+        self.budget.has_backlog() || self.budget.is_spent()
     }
 
     /// Gives one slice of work to the groups that wait. The requests until the next turn then get a budget of their own.
@@ -151,7 +149,7 @@ impl Groups {
 
         self.count_work(cx);
         self.budget.refill();
-        self.has_waiting = self.homes.values().any(|home| home.machine().has_waiting());
+        self.budget.set_backlog(self.homes.values().any(|home| home.machine().has_waiting()));
     }
 
     /// Counts the patterns and assignments that a request has caused.
