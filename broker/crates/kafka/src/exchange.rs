@@ -532,6 +532,11 @@ impl Broker {
         self.mailbox().held_bytes = EXCHANGE_BYTES + self.client_id().len() + bytes;
     }
 
+    /// Adds to the estimate of the heap bytes, without waiting for room.
+    pub(crate) fn hold_more(&self, bytes: usize) {
+        self.mailbox().held_bytes += bytes;
+    }
+
     pub(crate) fn share_session(&self) -> ShareSession {
         self.mailbox().share.get_or_insert_default().clone()
     }

@@ -71,6 +71,18 @@ impl Writer {
         pieces.iter().for_each(|piece| self.put_batch(*piece));
     }
 
+    /// Writes an array whose elements another writer has encoded.
+    pub(crate) fn write_array_from(&mut self, count: usize, elements: &Self) {
+        self.length(Some(count));
+        let Encoded { bytes, batches, record_bytes } = &elements.encoded;
+        let start = self.encoded.bytes.len();
+        self.encoded
+            .batches
+            .extend(batches.iter().map(|&(position, batch)| (start + position, batch)));
+        self.count_records(*record_bytes);
+        self.put(bytes);
+    }
+
     /// The written values, of which none may lie in the pool.
     pub(crate) fn into_bytes(self) -> Vec<u8> {
         assert!(self.encoded.batches.is_empty());

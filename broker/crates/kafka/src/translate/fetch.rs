@@ -14,12 +14,13 @@ use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
+use super::fetch_answer::{FetchAnswer, WrittenTopics};
 use super::incremental_fetch::{continue_session, open_session};
 use super::placement::NO_NODE;
-use crate::codec::{Records, Uuid};
+use crate::codec::{Records, Uuid, Writer};
 use crate::fetch_session::Position;
 use crate::message::{
-    FetchRequest, FetchRequestTopic, FetchResponse, FetchResponseAbortedTransaction,
+    Api, FetchRequest, FetchRequestTopic, FetchResponse, FetchResponseAbortedTransaction,
     FetchResponseLeaderIdAndEpoch, FetchResponseNodeEndpoint, FetchResponsePartition,
     FetchResponseTopic,
 };
@@ -34,8 +35,10 @@ pub(super) const READ_COMMITTED: i8 = 1;
 /// Further reads of one fetch behind empty batches. A read ends with its segment, and few segments end with such a batch.
 const READS_BEHIND_EMPTY_MAX: usize = 4;
 
-/// Looking up so many topics takes about a slice of work.
-const TOPICS_PER_TURN: usize = 500;
+/// Looking up so many topics takes about a slice of work, and so does answering them.
+const TOPICS_PER_TURN: usize = 250;
+/// The same for sorting the results of partitions.
+const RESULTS_PER_TURN: usize = 1_000;
 
 /// Heap bytes of a partition from the end of the read until the response is encoded, with a long name of its topic.
 pub(super) const ANSWER_BYTES: usize = 640;
@@ -47,6 +50,7 @@ pub(super) struct Plan {
     partitions: Vec<Wanted>,
 }
 
+#[derive(Clone)]
 struct PlannedTopic {
     name: Box<str>,
     id: Uuid,
@@ -69,29 +73,31 @@ struct Found {
     end_of_empty_batches: Option<Offset>,
 }
 
-pub(super) async fn fetch(broker: &Broker, mut request: FetchRequest) -> FetchResponse {
+pub(super) async fn fetch(broker: &Broker, mut request: FetchRequest) -> FetchAnswer {
     // Only brokers send this field. It must not take uncounted memory during the wait.
     request.cluster_id = None;
 
     // The epochs 0 and -1 begin and end a session. Each other epoch continues one.
     if !matches!(request.session_epoch, 0 | -1) {
-        return continue_session(broker, request).await;
+        return continue_session(broker, request).await.into();
     }
     let session = broker.fetch_session();
     if request.session_epoch == 0 || session.borrow().id() == Some(request.session_id) {
         session.borrow().close();
     }
     if broker.withholds_records() {
-        return throttled(broker);
+        return throttled(broker).into();
     }
 
     request.forgotten_topics_data = Vec::new();
     let plan = Plan::of_request(broker, std::mem::take(&mut request.topics)).await;
-    let mut response = answer(broker, &request, &plan, not_negative(request.max_wait_ms)).await;
-    if request.session_epoch == 0 {
-        response.session_id = open_session(broker, &request, &plan, &response);
+    let wait_ms = not_negative(request.max_wait_ms);
+    if request.session_epoch == -1 {
+        return answer_without_session(broker, &request, plan, wait_ms).await;
     }
-    response
+    let mut response = answer(broker, &request, &plan, wait_ms).await;
+    response.session_id = open_session(broker, &request, &plan, &response);
+    response.into()
 }
 
 /// Clients accept a full response without partitions only if it has a throttle time.
@@ -106,6 +112,40 @@ pub(super) async fn answer(
     plan: &Plan,
     wait_ms: u32,
 ) -> FetchResponse {
+    let found = read_plan(broker, request, plan, wait_ms).await;
+    let mut builder = ResponseBuilder::new(broker, request, &plan.partitions, found);
+    let responses = plan.topics.iter().map(|topic| builder.next_topic(topic.clone())).collect();
+    FetchResponse { responses, ..builder.finish() }
+}
+
+/// As [`answer`], but in slices: without a session, every response has all topics of the consumer.
+async fn answer_without_session(
+    broker: &Broker,
+    request: &FetchRequest,
+    plan: Plan,
+    wait_ms: u32,
+) -> FetchAnswer {
+    let found = read_plan(broker, request, &plan, wait_ms).await;
+    let mut builder = ResponseBuilder::new(broker, request, &plan.partitions, found);
+
+    // An encoded topic is smaller than its plan and its result, which it replaces. So the counted memory suffices.
+    let count = plan.topics.len();
+    let mut writer = Writer::new(FetchRequest::version(broker.version()));
+    for (index, topic) in plan.topics.into_iter().enumerate() {
+        writer.write(&builder.next_topic(topic));
+        if (index + 1).is_multiple_of(TOPICS_PER_TURN) {
+            broker.take_turn().await;
+        }
+    }
+    FetchAnswer { response: builder.finish(), topics: Some(WrittenTopics { count, writer }) }
+}
+
+async fn read_plan(
+    broker: &Broker,
+    request: &FetchRequest,
+    plan: &Plan,
+    wait_ms: u32,
+) -> BTreeMap<PartitionId, Found> {
     let mut partitions: Vec<_> = plan.partitions.iter().filter_map(Wanted::fetch).collect();
     if partitions.len() > KAFKA_FETCH_PARTITIONS_MAX {
         return broker.disconnect("a fetch names more than 32,768 partitions").await;
@@ -133,19 +173,45 @@ pub(super) async fn answer(
     if plan.topics.len() >= TOPICS_PER_TURN {
         broker.take_turn().await;
     }
-    build_response(broker, request, plan, found)
+    found
 }
 
-fn build_response(
-    broker: &Broker,
-    request: &FetchRequest,
-    plan: &Plan,
-    mut found: BTreeMap<PartitionId, Found>,
-) -> FetchResponse {
-    let view = broker.view();
-    let mut room = Room::new(request.max_bytes);
-    let mut node_endpoints = Vec::new();
-    let mut answers = plan.partitions.iter().map(|wanted| {
+/// Turns the results of a plan into the topics of its response.
+struct ResponseBuilder<'a> {
+    broker: &'a Broker,
+    request: &'a FetchRequest,
+    /// The partitions of the topics that are still to come.
+    wanted: &'a [Wanted],
+    found: BTreeMap<PartitionId, Found>,
+    room: Room,
+    node_endpoints: Vec<FetchResponseNodeEndpoint>,
+}
+
+impl<'a> ResponseBuilder<'a> {
+    fn new(
+        broker: &'a Broker,
+        request: &'a FetchRequest,
+        wanted: &'a [Wanted],
+        found: BTreeMap<PartitionId, Found>,
+    ) -> Self {
+        let room = Room::new(request.max_bytes);
+        Self { broker, request, wanted, found, room, node_endpoints: Vec::new() }
+    }
+
+    /// Must get the topics in the order of the plan.
+    fn next_topic(&mut self, topic: PlannedTopic) -> FetchResponseTopic {
+        let view = self.broker.view();
+        let (own, later) = self.wanted.split_at(topic.partition_count);
+        self.wanted = later;
+        FetchResponseTopic {
+            topic: topic.name.into(),
+            topic_id: topic.id,
+            partitions: own.iter().map(|wanted| self.answer_partition(&view, wanted)).collect(),
+        }
+    }
+
+    fn answer_partition(&mut self, view: &View, wanted: &Wanted) -> FetchResponsePartition {
+        let Self { broker, request, found, room, node_endpoints, .. } = self;
         let mut answer = FetchResponsePartition {
             partition_index: wanted.position.index,
             error_code: wanted.error,
@@ -171,18 +237,19 @@ fn build_response(
             }
         }
         answer.current_leader =
-            name_leader(broker, &view, partition.lane, answer.error_code, &mut node_endpoints);
+            name_leader(broker, view, partition.lane, answer.error_code, node_endpoints);
         answer
-    });
+    }
 
-    let topics = plan.topics.iter().map(|topic| FetchResponseTopic {
-        topic: String::from(&*topic.name),
-        topic_id: topic.id,
-        partitions: answers.by_ref().take(topic.partition_count).collect(),
-    });
-    let responses = topics.collect();
-    let throttle_time_ms = broker.fetch_throttle_ms();
-    FetchResponse { throttle_time_ms, responses, node_endpoints, ..Default::default() }
+    /// Returns the response without its topics.
+    fn finish(self) -> FetchResponse {
+        let throttle_time_ms = self.broker.fetch_throttle_ms();
+        FetchResponse {
+            throttle_time_ms,
+            node_endpoints: self.node_endpoints,
+            ..Default::default()
+        }
+    }
 }
 
 /// Finds a topic that the client may read, by the field that its version has.
@@ -298,6 +365,11 @@ async fn read_behind_empty_batches(
     partitions: &[FetchPartition],
     found: &mut BTreeMap<PartitionId, Found>,
 ) {
+    // Empty batches are rare, and this walk is much faster than a lookup of each partition.
+    if found.values().all(|found| found.end_of_empty_batches.is_none()) {
+        return;
+    }
+
     for _ in 0..READS_BEHIND_EMPTY_MAX {
         let behind_empty = |wanted: &FetchPartition| {
             let found = found.get(&wanted.partition)?;
@@ -352,6 +424,12 @@ async fn read(
     let takes_empty_batches = takes_empty_batches(broker, request);
     let mut found = BTreeMap::new();
     for result in results {
+        if (found.len() + 1).is_multiple_of(RESULTS_PER_TURN) {
+            // The map outlasts this step, so the budget must know of it.
+            broker.hold_more(2 * RESULTS_PER_TURN * size_of::<Found>());
+            broker.take_turn().await;
+        }
+
         let mut batches = Vec::new();
         let mut withheld = Vec::new();
         let mut bytes = 0;

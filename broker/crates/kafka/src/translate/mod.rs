@@ -15,6 +15,7 @@ mod delete_records;
 mod describe_configs;
 mod elections;
 mod fetch;
+mod fetch_answer;
 mod group_lists;
 mod group_offsets;
 mod incremental_fetch;
