@@ -239,7 +239,7 @@ impl Parts {
     #[inline(never)]
     pub(super) fn run_ready_fetches(&mut self, cx: &mut Cx<'_>) {
         while let Some((turn, id)) = self.fetches.begin_turn(cx) {
-            cx.work.add(cost::REQUEST + self.fetches.partitions_of(id) as u64 * cost::PARTITION);
+            cx.work.add(cost::REQUEST);
             while let Some(damaged) = self.fetches().run_fetch(cx, id) {
                 self.on_damaged_read(cx, damaged);
             }

@@ -48,9 +48,11 @@ pub(crate) mod cost {
     /// A request other than a produce, or one poll of an exchange.
     pub const REQUEST: u64 = 3_000;
     /// A partition in one pass of a fetch.
-    pub const PARTITION: u64 = 100;
+    pub const PARTITION: u64 = 250;
     /// A call of the log by a search. It walks the list of the lane's segments, which may be thousands.
     pub const LOOKUP: u64 = 8_000;
+    /// An offset that a group commits, with the encoding of its record for the journal.
+    pub const COMMITTED_OFFSET: u64 = 800;
     /// A run of a partition's queues, without its records.
     pub const QUEUE_RUN: u64 = 16_000;
     /// A report for the operator, which visits all connections or lanes.
@@ -66,6 +68,11 @@ pub(crate) mod cost {
     /// Bytes that are checksummed and copied.
     pub const fn copy(bytes: u64) -> u64 {
         bytes / 2
+    }
+
+    /// Bytes that a fetch takes from the bucket. They are copied out of its answer, checksummed, and copied into the pool.
+    pub const fn bucket_read(bytes: u64) -> u64 {
+        2 * copy(bytes)
     }
 }
 

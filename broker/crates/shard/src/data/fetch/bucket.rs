@@ -37,6 +37,10 @@ impl BucketReads {
         self.has_batches = true;
     }
 
+    pub fn has_loads(&self) -> bool {
+        self.loading_count > 0
+    }
+
     pub fn is_waiting(&self) -> bool {
         self.is_waiting
     }

@@ -107,6 +107,7 @@ impl FetchJob {
     pub(super) fn drop_pass(&mut self, cx: &mut Cx<'_>) {
         self.bucket = BucketReads::default();
         self.drop_records(cx);
+        self.leave_waiter_lists();
         self.found.clear();
         self.has_error = false;
         self.is_full = false;

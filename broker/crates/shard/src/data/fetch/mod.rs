@@ -2,6 +2,7 @@
 //!
 //! A fetch makes a pass over its partitions and reads each from its log. `cold.rs` reads those that need the disk
 //! together. If one needs a read of its own, the pass resumes when the data is there. `bucket.rs` has those in the bucket.
+//! `slices.rs` spreads a pass over thousands of partitions over several turns.
 //!
 //! If the pass found less than `bytes_min`, the fetch becomes a long poll: it is on the waiter
 //! list of each partition, and costs nothing until one of them grows or the deadline passes.
@@ -17,6 +18,7 @@ mod admission;
 mod bucket;
 mod cold;
 mod committed;
+mod slices;
 mod waking;
 
 use std::collections::BTreeSet;
@@ -70,6 +72,8 @@ struct FetchJob {
     waiting: FetchWait,
     /// Number of the current long poll. Waiter lists may still name an earlier one, which is then ignored.
     wait_number: u32,
+    /// Number of partitions, from the first one on, whose waiter lists name the current long poll.
+    awaited_count: usize,
     /// Role in which the current partition is read.
     read_role: ReadRole,
     /// Results of this pass, in the order of the request. The length is the index of the current partition.
@@ -124,7 +128,14 @@ impl FetchJob {
     }
 
     fn is_in_wait(&self, wait: u32) -> bool {
-        self.waiting == FetchWait::Commit && self.wait_number == wait
+        self.awaited_count > 0 && self.wait_number == wait
+    }
+
+    /// Makes the entries in the waiter lists invalid. They are removed later.
+    fn leave_waiter_lists(&mut self) {
+        self.wait_number = self.wait_number.wrapping_add(1);
+        self.awaited_count = 0;
+        self.missing_bytes = self.fetch.bytes_min.into();
     }
 }
 
@@ -193,9 +204,15 @@ impl FetchHandler<'_> {
         }
         self.fetches.jobs.get_mut(id)?.end_reservation(cx);
 
-        loop {
+        for visited_count in 0.. {
             let job = self.fetches.jobs.get(id)?;
             let Some(&wanted) = job.fetch.partitions.get(job.found.len()) else { break };
+            if job.is_slice_over(visited_count) {
+                self.pause_pass(cx, id);
+                return None;
+            }
+
+            cx.work.add(cost::PARTITION);
             match self.plan_read(cx, id, wanted)? {
                 ReadPlan::Skip(bounds) => self.add_result(id, wanted.partition, bounds, 0, None),
                 ReadPlan::Redirect(bounds) => {
@@ -291,7 +308,9 @@ impl FetchHandler<'_> {
         let mut read = job.read(cx, target.log_mut(), partition, wanted.offset, bytes_max);
         if target.log().is_in_bucket(partition, wanted.offset) {
             // A client that reads from the bucket is behind, so it does not wait for new records.
-            if matches!(read, Read::Ready { .. }) {
+            if let Read::Ready { bytes } = read {
+                // A load may serve several accounts, so each pays when it takes its bytes.
+                cx.work.add(cost::bucket_read(bytes.into()));
                 job.is_forced = true;
                 job.bucket.on_batches();
             }
@@ -512,28 +531,37 @@ impl FetchHandler<'_> {
         for piece in job.pieces.drain(..) {
             cx.memory.release(piece.slot);
         }
-        job.missing_bytes = u64::from(job.fetch.bytes_min) - job.bytes as u64;
+        // Commits between the slices of this pass have been subtracted already.
+        job.missing_bytes = job.missing_bytes.saturating_sub(job.bytes as u64);
         job.bytes = 0;
         job.range_bytes = 0;
         job.is_stale = false;
         job.found.clear();
-        if grew {
+        if grew || job.missing_bytes == 0 {
+            job.leave_waiter_lists();
             self.fetches.ready.push_back(id);
             return;
         }
 
         cx.counters.fetch_waits += 1;
         job.waiting = FetchWait::Commit;
-        let deadline = job.deadline;
+        self.fetches.deadlines.insert((job.deadline, id));
+        let count = job.fetch.partitions.len();
+        self.enter_waiter_lists(id, count);
+    }
+
+    /// Lets commits to the first `count` partitions of a fetch count towards its `bytes_min`.
+    fn enter_waiter_lists(&mut self, id: JobId, count: usize) {
+        let Some(job) = self.fetches.jobs.get_mut(id) else { return };
         let waiter = Waiter { fetch: id, wait_number: job.wait_number };
-        self.fetches.deadlines.insert((deadline, id));
+        let first = std::mem::replace(&mut job.awaited_count, count);
 
         let fetches = &self.fetches.jobs;
         let waits = |known: Waiter| {
             fetches.get(known.fetch).is_some_and(|job| job.is_in_wait(known.wait_number))
         };
         let Some(job) = fetches.get(id) else { return };
-        for wanted in &job.fetch.partitions {
+        for wanted in &job.fetch.partitions[first..count] {
             if let Some(partition) = self.partitions.get_mut(wanted.partition) {
                 partition.push_waiter(waiter, waits);
                 let log = self.lanes[partition.lane()].log_mut();
@@ -660,11 +688,6 @@ impl Fetches {
 
     pub fn push_ready(&mut self, id: JobId) {
         self.ready.push_back(id);
-    }
-
-    /// Number of partitions of a fetch.
-    pub fn partitions_of(&self, id: JobId) -> usize {
-        self.jobs.get(id).map_or(0, |job| job.fetch.partitions.len())
     }
 
     fn remove(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<FetchJob> {

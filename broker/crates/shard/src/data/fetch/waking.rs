@@ -9,11 +9,11 @@ use super::{FetchWait, Fetches};
 use crate::lanes::partitions::{Partitions, Waiter};
 
 impl Fetches {
-    /// Ends a long poll. Its entries in the waiter lists become invalid and are removed later.
+    /// Ends a long poll.
     pub(super) fn unpark(&mut self, id: JobId) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         job.waiting = FetchWait::No;
-        job.wait_number = job.wait_number.wrapping_add(1);
+        job.leave_waiter_lists();
         self.deadlines.remove(&(job.deadline, id));
     }
 
@@ -40,7 +40,8 @@ impl Fetches {
                 fetches.get_mut(waiter.fetch).filter(|job| job.is_in_wait(waiter.wait_number));
             let Some(job) = job.filter(|job| job.missing_bytes > 0) else { return false };
             job.missing_bytes = job.missing_bytes.saturating_sub(u64::from(bytes));
-            if job.missing_bytes == 0 {
+            // A fetch within a pass finds this at the end of the pass.
+            if job.missing_bytes == 0 && job.waiting == FetchWait::Commit {
                 ready.push_back(waiter.fetch);
             }
             job.missing_bytes > 0

@@ -22,6 +22,7 @@ use crate::hosted::held_replies::{HeldReplies, Recipient};
 use crate::hosted::host::{Host, Serving, StateMachine};
 use crate::lanes::lane::Lane;
 use crate::step::counters::ShardCounters;
+use crate::step::work::cost;
 use crate::wire::Connections;
 
 const LOADING: Refusal = Refusal { message: "the coordinator is loading its groups", ..RECOVERING };
@@ -113,6 +114,9 @@ pub fn execute(
         context.may_grow = false;
     }
 
+    if let GroupRequest::Commit(commit) = &request {
+        cx.work.add(commit.offsets.len() as u64 * cost::COMMITTED_OFFSET);
+    }
     let result = coordinator.handle(&context, journal, request);
     // The same epoch without an assignment repeats a committed reply.
     if let Ok(GroupReply::Heartbeat(reply)) = &result
@@ -148,8 +152,10 @@ pub fn execute_kafka(
         cx.counters.group_heartbeats += 1;
         renewed_epoch = Some(heartbeat.epoch).filter(|epoch| *epoch > 0);
         has_settings = heartbeat.has_settings();
-    } else if let KafkaGroupRequest::Consumer { request: ConsumerRequest::Commit(_), .. } = request
+    } else if let KafkaGroupRequest::Consumer { request: ConsumerRequest::Commit(commit), .. } =
+        &request
     {
+        cx.work.add(commit.changes.len() as u64 * cost::COMMITTED_OFFSET);
         cx.counters.group_commits += 1;
     }
 

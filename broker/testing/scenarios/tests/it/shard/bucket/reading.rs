@@ -186,6 +186,21 @@ fn both_isolation_levels_take_equal_requests() {
     assert_eq!(gets[0], gets[1]);
 }
 
+#[test]
+fn bytes_from_the_bucket_count_as_more_work_than_their_sending() {
+    let (mut scene, partition) = evicted();
+    let fetch = fetch_of(&[(partition, 0)], 500, 1);
+    let work = |scene: &mut Scene| -> u64 {
+        scene.cluster.world(1).nodes.iter().map(|node| node.shard.work().total()).sum()
+    };
+
+    let work_before = work(&mut scene);
+    let reply = scene.cluster.call(1, &fetch, MOMENT);
+    let bytes = u64::from(records(&reply)[0].0.bytes);
+    assert!(bytes > 0);
+    assert!(work(&mut scene) - work_before > bytes);
+}
+
 /// In KAFKA-14915 a fetch served one remote partition.
 #[test]
 fn live_partition_is_served_while_the_bucket_is_slow_and_the_next_fetch_gets_fifty_cold_ones() {

@@ -16,7 +16,7 @@ fn record(partition: PartitionId) -> Vec<u8> {
     produce(partition, Durability::QuorumDurable, 2, &batch("x", 1))
 }
 
-/// A shard in the middle of the backlog of the application `flood`: wide fetches that take about 25 slices.
+/// A shard in the middle of the backlog of the application `flood`: wide fetches that take about 20 slices.
 struct Backlog {
     world: World,
     partition: PartitionId,
@@ -27,7 +27,7 @@ struct Backlog {
 impl Backlog {
     fn beside(application: &str) -> Self {
         let mut world = World::new(1);
-        let (_, partitions) = world.orders(300);
+        let (_, partitions) = world.orders(75);
         let partition = partitions[0];
         let flood = native(&mut world, 0, "flood");
         let producer = native(&mut world, 0, application);

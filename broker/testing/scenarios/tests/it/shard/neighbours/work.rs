@@ -462,6 +462,31 @@ fn fetch_of_thousands_of_topics_is_planned_in_slices() {
 }
 
 #[test]
+fn wide_long_poll_misses_no_record_that_is_committed_between_its_slices() {
+    for steps_before_record in 0..16 {
+        let mut world = World::new(1);
+        let (producer, partitions) = world.orders(5_000);
+        let mut wide =
+            FetchRequest { max_wait_ms: 60_000, min_bytes: 1, ..kafka_fetch("orders", 0, 0) };
+        for index in 1..5_000 {
+            wide.topics[0]
+                .partitions
+                .append(&mut kafka_fetch("orders", index, 0).topics[0].partitions);
+        }
+        let monitor = kafka(&mut world, 0, "monitor", &wide);
+
+        let mut steps = 0..steps_before_record;
+        world.run_until(|_| steps.next().is_none());
+        world.commit(producer, partitions[0], &batch("x", 1));
+
+        let (_, response) = world.kafka_take::<FetchRequest>(monitor, VERSION).unwrap();
+        let answers = &response.responses[0].partitions;
+        assert_eq!(answers.len(), 5_000);
+        assert!(!answers[0].records.bytes().is_empty());
+    }
+}
+
+#[test]
 fn kafka_request_with_more_elements_than_a_cluster_has_partitions_is_not_decoded() {
     let mut world = World::new(1);
     let (_, partitions) = world.orders(1);
