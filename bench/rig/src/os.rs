@@ -1,7 +1,7 @@
 //! System calls that the standard library does not have: affinity, priorities and limits, facts about file systems and
 //! processes, signals, mounts, and epoll with timeouts in nanoseconds.
 //!
-//! This file has all the `unsafe` of this crate.
+//! This file has all the `unsafe` of this crate, except for the floor's ring.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -129,7 +129,7 @@ pub fn unless_blocked<T>(call: impl FnMut() -> io::Result<T>) -> io::Result<Opti
 }
 
 /// Repeats a call that a signal has interrupted. SIGSTOP and SIGCONT also interrupt a read with a timeout.
-fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub(crate) fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

@@ -1,13 +1,10 @@
 //! The simplest group commit: batches are copied into an aligned buffer while another commit is in flight.
 
-use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::future::poll_fn;
-use std::io;
-use std::rc::Rc;
-use std::task::{Poll, Waker};
+use std::mem;
 
-use corelog_runtime::{Buffer, DirectFile, spawn};
+use super::disk::{BLOCK, Buffer};
+use super::ring::Order;
 
 /// Meaning of the bare loop's acknowledgments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,168 +27,108 @@ impl Mode {
     }
 }
 
-const BLOCK: usize = 4096;
-/// A commit takes no more batches from this size on. The buffer has room for one more frame.
+/// Bytes of one read from a socket: several frames of the largest shape, within the second-level cache.
+pub const RECEIVE_BYTES: usize = 256 << 10;
+/// A commit is full from this size on.
 const TARGET_BYTES: usize = 1 << 20;
-const BUFFER_BYTES: usize = TARGET_BYTES + (128 << 10);
+/// Leaves room for the batches of one more read. An entry is never twice as large as its frame.
+const BUFFER_BYTES: usize = TARGET_BYTES + 2 * RECEIVE_BYTES;
 const IN_FLIGHT_MAX: usize = 4;
 /// A commit of this size starts even while earlier commits are in flight.
 const PIPELINE_BYTES: usize = 64 << 10;
 /// Size of the broker's headers of a commit and of an entry.
 const HEADER_BYTES: usize = 64;
 
-/// A request: connection and correlation.
-pub type Request = (usize, u64);
-
-/// The commit that takes batches.
-struct Open {
-    buffer: Buffer,
-    filled: usize,
-    requests: Vec<Request>,
+pub struct Request {
+    pub connection: usize,
+    pub correlation: u64,
 }
 
 struct InFlight {
-    number: u64,
     requests: Vec<Request>,
-    complete: bool,
+    is_complete: bool,
 }
 
-/// The log of the bare loop. The tasks of one core share it, and never borrow it across an await.
+/// The log of the bare loop. It makes no system calls.
 pub struct Commits {
-    mode: Mode,
-    file: Rc<DirectFile>,
+    /// The open commit, which has the batches of `requests` in its first `filled` bytes.
+    open: Buffer,
+    filled: usize,
+    requests: Vec<Request>,
+    /// Closed commits in their order. The first one has the number `oldest`.
+    in_flight: VecDeque<InFlight>,
+    oldest: u64,
+    idle_buffers: Vec<Buffer>,
+    position: u64,
     file_bytes: u64,
-    position: Cell<u64>,
-    open: RefCell<Option<Open>>,
-    in_flight: RefCell<VecDeque<InFlight>>,
-    number: Cell<u64>,
-    waiting_for_room: RefCell<Vec<Waker>>,
-    idle_buffers: RefCell<Vec<Buffer>>,
-    lists: RefCell<Vec<Vec<Request>>>,
 }
 
 impl Commits {
-    pub fn new(mode: Mode, file: Rc<DirectFile>, file_bytes: u64) -> Self {
+    pub fn new(file_bytes: u64) -> Self {
         Self {
-            mode,
-            file,
-            file_bytes,
-            position: Cell::new(0),
-            open: RefCell::default(),
-            in_flight: RefCell::default(),
-            number: Cell::new(0),
-            waiting_for_room: RefCell::default(),
-            idle_buffers: RefCell::default(),
-            lists: RefCell::default(),
-        }
-    }
-
-    /// Copies a batch into the open commit. Returns false if that is full: see [`Self::room`].
-    pub fn append(&self, request: Request, batch: &[u8]) -> bool {
-        let mut slot = self.open.borrow_mut();
-        let open = slot.get_or_insert_with(|| Open {
-            buffer: self
-                .idle_buffers
-                .borrow_mut()
-                .pop()
-                .unwrap_or_else(|| Buffer::new(BUFFER_BYTES)),
+            open: Buffer::new(BUFFER_BYTES),
             filled: HEADER_BYTES,
-            requests: self.lists.borrow_mut().pop().unwrap_or_default(),
-        });
-        let start = open.filled + HEADER_BYTES;
-        let end = (start + batch.len()).next_multiple_of(8);
-        if end > BUFFER_BYTES || (open.filled >= TARGET_BYTES) {
-            return false;
-        }
-        let bytes = &mut *open.buffer;
-        bytes[open.filled..start].fill(1);
-        bytes[start..start + batch.len()].copy_from_slice(batch);
-        open.filled = end;
-        open.requests.push(request);
-        if self.mode == Mode::Memory {
-            // Nothing is written, so the buffer is used again.
-            open.requests.clear();
-            if open.filled >= TARGET_BYTES {
-                open.filled = HEADER_BYTES;
-            }
-        }
-        true
-    }
-
-    /// Waits until a full commit has started.
-    pub async fn room(&self) {
-        let mut has_waited = false;
-        poll_fn(|context| {
-            if std::mem::replace(&mut has_waited, true) {
-                return Poll::Ready(());
-            }
-            self.waiting_for_room.borrow_mut().push(context.waker().clone());
-            Poll::Pending
-        })
-        .await;
-    }
-
-    /// Starts the open commit if none is in flight, or if it has enough batches.
-    pub fn start(self: &Rc<Self>, acknowledge: &Rc<impl Fn(&[Request]) + 'static>) {
-        let mut in_flight = self.in_flight.borrow_mut();
-        let mut slot = self.open.borrow_mut();
-        let Some(open) = &*slot else { return };
-        let pipelined = in_flight.len() < IN_FLIGHT_MAX && open.filled >= PIPELINE_BYTES;
-        if self.mode == Mode::Memory || !(in_flight.is_empty() || pipelined) {
-            return;
-        }
-        let Some(mut open) = slot.take() else { return };
-        let bytes = open.filled.next_multiple_of(BLOCK);
-        open.buffer[open.filled..bytes].fill(0);
-        let mut position = self.position.get();
-        if position + bytes as u64 > self.file_bytes {
-            position = 0;
-        }
-        self.position.set(position + bytes as u64);
-        let number = self.number.replace(self.number.get() + 1);
-        in_flight.push_back(InFlight { number, requests: open.requests, complete: false });
-        self.waiting_for_room.borrow_mut().drain(..).for_each(Waker::wake);
-        let (commits, acknowledge) = (self.clone(), acknowledge.clone());
-        let mut buffer = open.buffer;
-        spawn(async move {
-            if let Err(error) = commits.write(&mut buffer, bytes, position).await {
-                panic!("the floor's disk failed: {error}");
-            }
-            commits.idle_buffers.borrow_mut().push(buffer);
-            commits.finish(number, &*acknowledge);
-            commits.start(&acknowledge);
-        });
-    }
-
-    async fn write(&self, buffer: &mut Buffer, bytes: usize, position: u64) -> io::Result<()> {
-        let written = self.file.write_at(buffer.prefix(bytes), position).await?;
-        if written != bytes {
-            return Err(io::Error::other("a short write"));
-        }
-        if self.mode == Mode::Durable {
-            self.file.flush().await?;
-        }
-        Ok(())
-    }
-
-    /// Acknowledges in order: a complete commit waits for the ones before it.
-    fn finish(&self, number: u64, acknowledge: &impl Fn(&[Request])) {
-        let mut in_flight = self.in_flight.borrow_mut();
-        if let Some(commit) = in_flight.iter_mut().find(|commit| commit.number == number) {
-            commit.complete = true;
-        }
-        while in_flight.front().is_some_and(|commit| commit.complete) {
-            if let Some(mut commit) = in_flight.pop_front() {
-                acknowledge(&commit.requests);
-                commit.requests.clear();
-                self.lists.borrow_mut().push(commit.requests);
-            }
+            requests: Vec::new(),
+            in_flight: VecDeque::new(),
+            oldest: 0,
+            idle_buffers: Vec::new(),
+            position: 0,
+            file_bytes,
         }
     }
 
-    /// Whether no commit is open or in flight.
-    pub fn is_idle(&self) -> bool {
-        self.in_flight.borrow().is_empty()
-            && (self.mode == Mode::Memory || self.open.borrow().is_none())
+    pub fn is_full(&self) -> bool {
+        self.filled >= TARGET_BYTES
+    }
+
+    /// Copies a batch into the open commit.
+    pub fn append(&mut self, request: Request, batch: &[u8]) {
+        let start = self.filled + HEADER_BYTES;
+        let end = start + batch.len();
+        self.open[self.filled..start].fill(1);
+        self.open[start..end].copy_from_slice(batch);
+        self.filled = end.next_multiple_of(8);
+        self.requests.push(request);
+    }
+
+    /// Empties the open commit, and returns its requests.
+    pub fn clear_open(&mut self) -> Vec<Request> {
+        self.filled = HEADER_BYTES;
+        mem::take(&mut self.requests)
+    }
+
+    /// Closes the open commit if none is in flight, or if it has enough batches. Returns its write.
+    pub fn close(&mut self) -> Option<Order<'static>> {
+        let may_overlap = self.in_flight.len() < IN_FLIGHT_MAX && self.filled >= PIPELINE_BYTES;
+        if self.requests.is_empty() || !(self.in_flight.is_empty() || may_overlap) {
+            return None;
+        }
+
+        let bytes = self.filled.next_multiple_of(BLOCK);
+        self.open[self.filled..bytes].fill(0);
+        let fits = self.position + bytes as u64 <= self.file_bytes;
+        let position = if fits { self.position } else { 0 };
+        self.position = position + bytes as u64;
+
+        let commit = self.oldest + self.in_flight.len() as u64;
+        let requests = self.clear_open();
+        self.in_flight.push_back(InFlight { requests, is_complete: false });
+        let next = self.idle_buffers.pop().unwrap_or_else(|| Buffer::new(BUFFER_BYTES));
+        Some(Order::Write { commit, buffer: mem::replace(&mut self.open, next), bytes, position })
+    }
+
+    pub fn reuse(&mut self, buffer: Buffer) {
+        self.idle_buffers.push(buffer);
+    }
+
+    pub fn complete(&mut self, commit: u64) {
+        self.in_flight[(commit - self.oldest) as usize].is_complete = true;
+    }
+
+    /// Returns the next requests to acknowledge. A complete commit waits for the ones before it.
+    pub fn pop_complete(&mut self) -> Option<Vec<Request>> {
+        let commit = self.in_flight.pop_front_if(|commit| commit.is_complete)?;
+        self.oldest += 1;
+        Some(commit.requests)
     }
 }

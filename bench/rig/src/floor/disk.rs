@@ -1,24 +1,26 @@
-//! The device alone, through the same runtime: small commits one at a time, and sequential bandwidth.
+//! The device alone, through plain calls: small commits one at a time, and sequential bandwidth.
 
-use std::collections::VecDeque;
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::ops::{Deref, DerefMut, Range};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
 use std::time::Instant;
 
-use corelog_runtime::{Buffer, DirectFile, OpenMode, spawn};
+use anyhow::{Context, Result};
+use rustix::fs::{FallocateFlags, fallocate};
 
-use super::Options;
-use super::server::ExecutorThread;
+use super::{Options, Pinned, time_each};
 use crate::latency::Latencies;
+use crate::os;
 
 /// Writes in flight when the bandwidth is measured.
 pub const DEPTH: usize = 4;
 
 const SIZES: [usize; 3] = [64 << 10, 256 << 10, 1 << 20];
-const BLOCK: usize = 4096;
+pub(super) const BLOCK: usize = 4096;
 
 #[derive(Clone, Default)]
 pub struct Device {
@@ -48,118 +50,130 @@ pub fn prepare(folder: &Path, bytes: u64) -> io::Result<()> {
         left -= count;
     }
     file.sync_all()?;
-    fs::File::open(folder)?.sync_all()?;
-    // Opening it for direct I/O removes it from the page cache, which would slow down direct writes.
-    fs::OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&path)?;
-    Ok(())
+    File::open(folder)?.sync_all()
 }
 
-/// Opens the file of [`prepare`].
-pub async fn open(folder: &Path) -> io::Result<Rc<DirectFile>> {
-    probe(folder).await?;
-    Ok(Rc::new(DirectFile::open(&file_in(folder), OpenMode::default()).await?))
+/// Prepares the data file, and opens it.
+pub(super) fn open(folder: &Path, bytes: u64) -> Result<File> {
+    let path = file_in(folder);
+    prepare(folder, bytes).with_context(|| format!("cannot fill {}", path.display()))?;
+    let file = open_direct(&path)?;
+    // A direct write is slower if it must first remove its pages from the cache.
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+    Ok(file)
 }
 
-/// Writes and opens a file of one block, before any other file: see [`DirectFile::open`].
-async fn probe(folder: &Path) -> io::Result<()> {
-    let path = folder.join("probe");
-    fs::write(&path, [0; BLOCK])?;
-    fs::File::open(&path)?.sync_all()?;
-    DirectFile::open(&path, OpenMode::default()).await?.close().await
+fn open_direct(path: &Path) -> Result<File> {
+    let file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .custom_flags(libc::O_DIRECT)
+        .open(path);
+    file.with_context(|| format!("cannot open {} for direct I/O", path.display()))
 }
 
-pub fn run(folder: &Path, options: &Options) -> io::Result<Device> {
-    prepare(folder, options.file_bytes)?;
-    let folder = folder.to_owned();
+pub fn run(folder: &Path, options: &Options) -> Result<Device> {
+    let file = open(folder, options.file_bytes)?;
     let options = *options;
-    ExecutorThread::start(&options, async move || {
-        let file = open(&folder).await?;
-        let commit = commits(&file, &options).await?;
+    let thread = Pinned::start(options.cores.broker, move || {
+        let commit = commits(&file, &options)?;
         let mut bandwidth = Vec::new();
         for bytes in SIZES {
-            bandwidth.push((bytes, sequential(&file, bytes, &options).await?));
+            bandwidth.push((bytes, sequential(&file, bytes, &options)?));
         }
-        let file = Rc::try_unwrap(file).map_err(|_| io::Error::other("a write is lost"))?;
-        file.close().await?;
         Ok(Device { commit, bandwidth })
-    })?
-    .join()
+    });
+    thread.join()
 }
 
 /// Fills a new file of `file_bytes` in the largest pieces, and flushes it. Returns bytes per second, with the flush.
 ///
 /// The file's space is reserved and not zero-filled, like that of a new segment under a large load.
-pub fn new_file_rate(folder: &Path, file_bytes: u64, options: &Options) -> io::Result<f64> {
+pub fn new_file_rate(folder: &Path, file_bytes: u64, options: &Options) -> Result<f64> {
     const BYTES: usize = SIZES[SIZES.len() - 1];
-    let folder = folder.to_owned();
-    ExecutorThread::start(options, async move || {
-        probe(&folder).await?;
-        let path = folder.join("new.data");
-        let mode = OpenMode { create: Some(0o600), ..OpenMode::default() };
-        let file = Rc::new(DirectFile::open(&path, mode).await?);
-        file.allocate(file_bytes).await?;
+    let path = folder.join("new.data");
+    let file = open_direct(&path)?;
+    fallocate(&file, FallocateFlags::empty(), 0, file_bytes)?;
+
+    let thread = Pinned::start(options.cores.broker, move || {
         let start = Instant::now();
-        let written = write_while(&file, BYTES, file_bytes, |bytes| bytes < file_bytes).await?;
-        file.flush().await?;
-        let rate = written as f64 / start.elapsed().as_secs_f64();
-        let file = Rc::try_unwrap(file).map_err(|_| io::Error::other("a write is lost"))?;
-        file.close().await?;
-        fs::remove_file(path)?;
-        Ok(rate)
-    })?
-    .join()
+        let written = write_while(&file, BYTES, file_bytes, |ordered| ordered < file_bytes)?;
+        file.sync_data()?;
+        Ok(written as f64 / start.elapsed().as_secs_f64())
+    });
+    let rate = thread.join();
+    fs::remove_file(path)?;
+    rate
 }
 
-async fn commits(file: &DirectFile, options: &Options) -> io::Result<Latencies> {
-    let mut latencies = Latencies::default();
-    let mut buffer = Buffer::new(BLOCK);
-    buffer.fill(7);
-    let measure_from = Instant::now() + options.span.warm_up;
+fn commits(file: &File, options: &Options) -> Result<Latencies> {
+    let buffer = Buffer::new(BLOCK);
     let mut position = 0;
-    loop {
-        let start = Instant::now();
-        if start >= measure_from + options.span.measured {
-            return Ok(latencies);
-        }
-        file.write_at(buffer.prefix(BLOCK), position).await?;
-        file.flush().await?;
-        if start >= measure_from {
-            latencies.record(start.elapsed());
-        }
+    time_each(options.span, || {
+        file.write_all_at(&buffer, position)?;
         position = (position + BLOCK as u64) % options.file_bytes;
-    }
+        file.sync_data()
+    })
 }
 
-async fn sequential(file: &Rc<DirectFile>, bytes: usize, options: &Options) -> io::Result<f64> {
+fn sequential(file: &File, bytes: usize, options: &Options) -> Result<f64> {
     let start = Instant::now();
-    let is_wanted = |_| start.elapsed() < options.span.measured;
-    let written = write_while(file, bytes, options.file_bytes, is_wanted).await?;
+    let is_wanted = |ordered| ordered == 0 || start.elapsed() < options.span.measured;
+    let written = write_while(file, bytes, options.file_bytes, is_wanted)?;
     let elapsed = start.elapsed();
-    file.flush().await?;
+    file.sync_data()?;
     Ok(written as f64 / elapsed.as_secs_f64())
 }
 
-/// Writes pieces of `bytes` round the file, with [`DEPTH`] in flight. `is_wanted` gets the bytes that were ordered so
-/// far. Returns the bytes that were written, when all writes are complete.
-async fn write_while(
-    file: &Rc<DirectFile>,
+/// Writes pieces of `bytes` round the file, from [`DEPTH`] threads. `is_wanted` gets the bytes that were ordered so far.
+/// Returns the bytes that were written.
+fn write_while(
+    file: &File,
     bytes: usize,
     file_bytes: u64,
-    is_wanted: impl Fn(u64) -> bool,
-) -> io::Result<usize> {
-    let mut buffer = Buffer::new(bytes);
-    buffer.fill(7);
-    let mut in_flight = VecDeque::new();
-    let (mut ordered, mut written) = (0, 0);
-    loop {
-        while in_flight.len() < DEPTH && is_wanted(ordered) {
-            let (file, buffer, position) =
-                (file.clone(), buffer.prefix(bytes), ordered % file_bytes);
-            let write = async move { file.write_at(buffer, position).await };
-            in_flight.push_back(spawn(write));
-            ordered += bytes as u64;
+    is_wanted: impl Fn(u64) -> bool + Sync,
+) -> Result<u64> {
+    let buffer = Buffer::new(bytes);
+    let ordered = AtomicU64::new(0);
+    let advance = |ordered| is_wanted(ordered).then_some(ordered + bytes as u64);
+    let write = || {
+        while let Ok(position) = ordered.try_update(Ordering::Relaxed, Ordering::Relaxed, advance) {
+            file.write_all_at(&buffer, position % file_bytes)?;
         }
-        let Some(oldest) = in_flight.pop_front() else { return Ok(written) };
-        written += oldest.await?;
+        Ok(())
+    };
+    thread::scope(|scope| {
+        [write; DEPTH].map(|write| scope.spawn(write)).into_iter().try_for_each(os::join)
+    })?;
+    Ok(ordered.into_inner())
+}
+
+/// Bytes that begin at a multiple of [`BLOCK`], as direct I/O demands.
+pub(super) struct Buffer {
+    memory: Vec<u8>,
+    aligned: Range<usize>,
+}
+
+impl Buffer {
+    pub fn new(bytes: usize) -> Self {
+        // Not zeros, which a virtual disk may skip.
+        let memory = vec![7_u8; bytes + BLOCK];
+        let start = memory.as_ptr().align_offset(BLOCK);
+        Self { memory, aligned: start..start + bytes }
+    }
+}
+
+impl Deref for Buffer {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.memory[self.aligned.clone()]
+    }
+}
+
+impl DerefMut for Buffer {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        &mut self.memory[self.aligned.clone()]
     }
 }

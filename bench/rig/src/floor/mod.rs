@@ -1,25 +1,30 @@
-//! The floor: the least that such a broker could cost on this machine. It uses the same runtime, the same pinning, and
-//! a file in the same state. The broker's figures are given as ratios to it, measured in the same run.
+//! The floor: the least that such a broker could cost on this machine. It has the broker's pinning and a file in the
+//! same state, but none of the broker's runtime. The broker's figures are given as ratios to it, from the same run.
 //!
-//! [`echo`] measures a round trip, [`disk`] the device. [`server`] is a bare loop on one core: it receives, checks,
+//! [`echo`] measures a round trip, [`disk`] the device. [`run_loop`] is a bare loop on one core: it receives, checks,
 //! copies once, commits in groups and acknowledges. It has no topics, offsets, limits, retention or recovery. The ratio
 //! shows their cost.
 
 mod commit;
 pub mod disk;
 pub mod echo;
-pub mod server;
+mod ring;
+mod server;
 
+use std::net::TcpListener;
 use std::path::Path;
-use std::time::Duration;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result, bail};
 pub use commit::Mode;
-use corelog_runtime::IoBackend;
+use corelog_protocol::ids::{PartitionId, ShardId};
+use corelog_tuning::IoBackend;
 
 use crate::brokers::{all_cores, io};
-use crate::load;
-use crate::load::{Outcome, Shape, Span};
+use crate::latency::Latencies;
+use crate::load::{Outcome, Shape, Span, Target};
+use crate::{load, os};
 
 /// The cores of the broker and of the load.
 #[derive(Clone, Copy, Debug)]
@@ -61,11 +66,63 @@ impl Options {
 
 /// Runs the bare loop under a load.
 pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> Result<Outcome> {
-    let server = server::start(folder, mode, shape.connections, options)?;
-    let target = server.target();
-    let outcome = load::run_beside(shape, &target, options.span, options.cores.load)?;
-    server.join()?;
-    Ok(outcome)
+    let file = disk::open(folder, options.file_bytes)?;
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let target = Target {
+        address: listener.local_addr()?,
+        shard: ShardId(0),
+        partitions: vec![PartitionId(1)],
+        level: server::LEVEL,
+    };
+    let connections = shape.connections;
+    let options = *options;
+    let server = Pinned::start(options.cores.broker, move || {
+        server::serve(&listener, connections, &file, mode, &options)
+    });
+
+    let outcome = load::run_beside(shape, &target, options.span, options.cores.load);
+    if let Err(error) = &outcome {
+        // A connection without a hello ends a server that still waits for the load. Either side may have the cause.
+        _ = std::net::TcpStream::connect(target.address);
+        server
+            .join()
+            .with_context(|| format!("the floor's load failed ({error:#}), and its server too"))?;
+    } else {
+        server.join()?;
+    }
+    outcome
+}
+
+/// A thread on one core.
+struct Pinned<T>(JoinHandle<Result<T>>);
+
+impl<T: Send + 'static> Pinned<T> {
+    fn start(core: usize, work: impl FnOnce() -> Result<T> + Send + 'static) -> Self {
+        Self(thread::spawn(move || {
+            os::pin_to(core)?;
+            work()
+        }))
+    }
+
+    fn join(self) -> Result<T> {
+        self.0.join().unwrap_or_else(|_| bail!("a thread of the floor panicked"))
+    }
+}
+
+/// Repeats `work` for the span, and measures it at least once.
+fn time_each(span: Span, mut work: impl FnMut() -> std::io::Result<()>) -> Result<Latencies> {
+    let mut latencies = Latencies::default();
+    let measure_from = Instant::now() + span.warm_up;
+    loop {
+        let start = Instant::now();
+        work()?;
+        if start >= measure_from {
+            latencies.record(start.elapsed());
+        }
+        if start >= measure_from + span.measured {
+            return Ok(latencies);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -74,9 +131,17 @@ mod tests {
 
     #[test]
     fn the_bare_loop_acknowledges_everything_in_every_mode_and_shape() {
+        run_every_mode_and_shape(io::backend());
+    }
+
+    #[test]
+    fn the_bare_loop_works_without_io_uring() {
+        run_every_mode_and_shape(IoBackend::Threads);
+    }
+
+    fn run_every_mode_and_shape(backend: IoBackend) {
         let Some(folder) = corelog_testhost::real_directory() else { return };
-        let mut options = Options::seconds(0.1);
-        options.file_bytes = 8 << 20;
+        let options = Options { backend, file_bytes: 8 << 20, ..Options::seconds(0.1) };
         for mode in [Mode::Memory, Mode::Unflushed, Mode::Durable] {
             for shape in Shape::ALL {
                 // The load checks that no acknowledgment is missing or out of order.
