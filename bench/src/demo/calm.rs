@@ -1,4 +1,4 @@
-//! The calm part of the demo: one durable record and the highest rate, on one broker and on three.
+//! The calm part of the demo: the latency of durable records and the highest rate, on one broker and on three.
 //!
 //! The comparison is like for like. The floor and each broker have one core, and the same bare client sends them the
 //! same frames from the same core. They are measured in turns, so that a disturbance of the machine affects all of them.
@@ -17,8 +17,8 @@ use corelog_rig::load::{Outcome, Shape, Span, Target};
 use corelog_rig::rounds::{Subject, TOPIC};
 use corelog_rig::{floor, load};
 
-use super::BROKERS;
 use super::screen::Screen;
+use super::{BROKERS, PER_SECOND};
 
 /// 4 MiB in flight: enough to keep a lane's writes going while earlier ones are flushed.
 const BATCHES: Shape = Shape {
@@ -26,6 +26,10 @@ const BATCHES: Shape = Shape {
     record_bytes: 1024,
     ..Shape::closed("4 connections x 16 in flight, 64 x 1 KiB", 4, 16)
 };
+
+/// Each record is sent when it is due, whatever is still in flight. On a host that cannot keep up, the latency grows.
+const SCHEDULED: Shape = Shape::open("records on a schedule", 4, PER_SECOND);
+const LONE: Shape = Shape { name: "one record at a time", ..Shape::ONE_AT_A_TIME };
 
 const REPEATS_MAX: usize = 5;
 /// Usual time until all brokers know a new leader.
@@ -53,11 +57,18 @@ pub struct Compared {
     pub three: f64,
 }
 
+/// A figure is 0 if no answer came within the measured time.
+#[derive(Clone, Copy, Debug)]
+pub struct Latency {
+    pub p50_nanos: Compared,
+    pub p99_nanos: Compared,
+}
+
 /// Medians over the rounds.
 #[derive(Clone, Copy, Debug)]
 pub struct Figures {
-    pub p50_nanos: Compared,
-    pub p99_nanos: Compared,
+    pub lone: Latency,
+    pub scheduled: Latency,
     /// Bytes of the records' values, each counted once.
     pub bytes_per_second: Compared,
     pub steal_percent: f64,
@@ -76,8 +87,8 @@ impl Compared {
 
 /// Creates `folder` for the data, and removes it afterwards.
 pub fn measure(folder: &Path, length: Length, screen: &Screen) -> Result<Figures> {
-    // The start, and six measurements in each round.
-    screen.begin_part(1 + length.rounds * 6);
+    // The start, and nine measurements in each round.
+    screen.begin_part(1 + length.rounds * 9);
     screen.step("starting one broker, and a cluster of three");
     std::fs::create_dir_all(folder)?;
     let figures = measure_in(folder, length, screen)?;
@@ -93,7 +104,7 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
     let addresses = [one.brokers.addresses(), three.brokers.addresses()].concat();
     let actual = io::backend_of(&addresses, &Profile::default());
     if options.backend == IoBackend::IoUring && actual == Some(IoBackend::Threads) {
-        screen.say("   Locked memory is short: some brokers and the floor use threads.");
+        screen.say("   Locked memory is short: some brokers and the floor run without io_uring.");
         options.backend = IoBackend::Threads;
     }
     let send = |step: &str, subject: &Subject, shape: &Shape, span: Span| {
@@ -101,22 +112,29 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
         send_to_leader(subject, |target| load::run_beside(shape, target, span, options.cores.load))
     };
 
+    let latency = |shape: &Shape| {
+        let mut p50 = Vec::new();
+        let mut p99 = Vec::new();
+        for _ in 0..length.rounds {
+            let name = shape.name;
+            screen.step(&format!("{name}: the floor"));
+            let machine = floor::run_loop(folder, Mode::Durable, shape, &options)?;
+            let one = send(&format!("{name}: one broker"), &one, shape, options.span)?;
+            let three = send(&format!("{name}: three brokers"), &three, shape, options.span)?;
+            let at = |quantile| {
+                let nanos = |outcome: &Outcome| outcome.latencies.at(quantile) as f64;
+                Compared { machine: nanos(&machine), one: nanos(&one), three: nanos(&three) }
+            };
+            p50.push(at(0.5));
+            p99.push(at(0.99));
+        }
+        anyhow::Ok(Latency { p50_nanos: Compared::median(&p50), p99_nanos: Compared::median(&p99) })
+    };
+
     let watch = Watch::start();
     // Latencies come first: the disk may still be busy for a while after a large load.
-    let (mut p50, mut p99) = (Vec::new(), Vec::new());
-    for _ in 0..length.rounds {
-        let (shape, span) = (&Shape::ONE_AT_A_TIME, options.span);
-        screen.step("one record at a time: the floor");
-        let machine = floor::run_loop(folder, Mode::Durable, shape, &options)?;
-        let one = send("one record at a time: one broker", &one, shape, span)?;
-        let three = send("one record at a time: three brokers", &three, shape, span)?;
-        let at = |quantile| {
-            let nanos = |outcome: &Outcome| outcome.latencies.at(quantile) as f64;
-            Compared { machine: nanos(&machine), one: nanos(&one), three: nanos(&three) }
-        };
-        p50.push(at(0.5));
-        p99.push(at(0.99));
-    }
+    let lone = latency(&LONE)?;
+    let scheduled = latency(&SCHEDULED)?;
 
     let mut rates = Vec::new();
     for _ in 0..length.rounds {
@@ -131,8 +149,8 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
         rates.push(Compared { machine, one, three });
     }
     Ok(Figures {
-        p50_nanos: Compared::median(&p50),
-        p99_nanos: Compared::median(&p99),
+        lone,
+        scheduled,
         bytes_per_second: Compared::median(&rates),
         steal_percent: watch.stop().steal_percent,
     })

@@ -1,6 +1,6 @@
 //! `demo`: the first impression of Corelog, on one screen.
 //!
-//! 1. [`calm`] measures one durable record and the highest rate, beside what the machine allows.
+//! 1. [`calm`] measures the latency of durable records and the highest rate, beside what the machine allows.
 //! 2. [`faults`] kills brokers of a cluster under open-loop load at every durability level.
 //! 3. Every byte, order and offset is checked, and [`text`] prints the proof.
 //!
@@ -41,7 +41,7 @@ pub struct Arguments {
     keep: bool,
 }
 
-/// Records per second during the kills, over all producers.
+/// Records per second of the scheduled loads, over all producers.
 const PER_SECOND: f64 = 10_000.0;
 const RECORD_BYTES: usize = 100;
 const BROKERS: usize = 3;

@@ -5,35 +5,38 @@ use corelog_rig::history::CheckResult;
 use corelog_rig::report::thousands;
 use corelog_rig::rounds::time;
 
-use super::calm::Figures;
+use super::PER_SECOND;
+use super::calm::{Compared, Figures, Latency};
 
 /// Above this, the figures say more about the hypervisor than about the broker.
 const STEAL_PERCENT_MAX: f64 = 3.0;
 
 pub fn calm(figures: &Figures) -> String {
-    let Figures { p50_nanos: p50, p99_nanos: p99, bytes_per_second: rate, steal_percent } =
-        *figures;
+    let Figures { lone, scheduled, bytes_per_second: rate, steal_percent } = *figures;
     let row = |name: &str, first: &str, second: &str, remark: &str| {
-        format!("   {name:<32}{first:>9}{second:>11}  {remark}").trim_end().to_owned()
+        format!("   {name:<23}{first:>10}{second:>10}  {remark}").trim_end().to_owned()
     };
-    let latency = |name, median: f64, tail| {
-        let remark = format!("{:.1} x the floor", median / p50.machine);
-        row(name, &time(median), &time(tail), &remark)
-    };
+    let pair =
+        |name: &str, lone: &str, scheduled: &str| format!("   {name:<23}{lone:>27}{scheduled:>27}");
+    let latency =
+        |name, side| pair(name, &latency_cells(lone, side), &latency_cells(scheduled, side));
     let throughput = |name, bytes: f64| {
         let remark = format!("{:.0} % of the disk", bytes * 100.0 / rate.machine);
         row(name, &thousands(bytes / 1e6), &thousands(bytes / 1024.0), &remark)
     };
     let disk = thousands(rate.machine / 1e6);
+    let heads = cells("median", "p99", "ratio");
+    let title = |text: &str| format!("{:-^23}", format!(" {text} "));
     let mut lines = vec![
-        row("One record of 100 B at a time", "median", "p99", ""),
-        row("  floor: round trip and flush", &time(p50.machine), &time(p99.machine), ""),
-        latency("  one broker", p50.one, p99.one),
-        latency("  three brokers on one disk", p50.three, p99.three),
-        row("Highest rate, records of 1 KiB", "MB/s", "records/s", ""),
+        pair("", &title("one at a time"), &title(&format!("{} a second", thousands(PER_SECOND)))),
+        pair("Single records of 100 B", &heads, &heads),
+        latency("  floor: a bare server", |all| all.machine),
+        latency("  one broker, one core", |all| all.one),
+        latency("  three brokers", |all| all.three),
+        row("Highest rate, 1 KiB", "MB/s", "records/s", ""),
         row("  the disk alone", &disk, "", ""),
-        throughput("  one broker, on one core", rate.one),
-        throughput("  three brokers on one disk", rate.three),
+        throughput("  one broker, one core", rate.one),
+        throughput("  three brokers", rate.three),
         "   Three brokers write and flush every record three times, here on one disk.".to_owned(),
     ];
     if steal_percent > STEAL_PERCENT_MAX {
@@ -42,6 +45,24 @@ pub fn calm(figures: &Figures) -> String {
         ));
     }
     lines.join("\n")
+}
+
+/// Median and p99 of one side, and the ratio of its median to the floor's.
+fn latency_cells(latency: Latency, side: fn(Compared) -> f64) -> String {
+    let median = side(latency.p50_nanos);
+    if median == 0.0 {
+        return "no answer in time".to_owned();
+    }
+    let ratio = match median / latency.p50_nanos.machine {
+        ratio @ ..10.0 => format!("{ratio:.1} x"),
+        ratio @ ..9_999.0 => format!("{ratio:.0} x"),
+        _ => "-".to_owned(),
+    };
+    cells(&time(median), &time(side(latency.p99_nanos)), &ratio)
+}
+
+fn cells(median: &str, p99: &str, ratio: &str) -> String {
+    format!("{median:>10}{p99:>10}{ratio:>7}")
 }
 
 /// The result of a run without anomalies.
@@ -79,21 +100,28 @@ fn promise(level: Durability) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::demo::calm::Compared;
 
     #[test]
     fn brokers_are_compared_with_the_floor_and_the_disk() {
         let text = calm(&Figures {
-            p50_nanos: Compared { machine: 200e3, one: 260e3, three: 12e6 },
-            p99_nanos: Compared { machine: 400e3, one: 900e3, three: 130e6 },
+            lone: Latency {
+                p50_nanos: Compared { machine: 200e3, one: 260e3, three: 12e6 },
+                p99_nanos: Compared { machine: 400e3, one: 900e3, three: 130e6 },
+            },
+            scheduled: Latency {
+                p50_nanos: Compared { machine: 250e3, one: 500e6, three: 0.0 },
+                p99_nanos: Compared { machine: 400e3, one: 700e6, three: 0.0 },
+            },
             bytes_per_second: Compared { machine: 2048e6, one: 1024e6, three: 512e6 },
             steal_percent: 12.0,
         });
         let lines: Vec<_> = text.lines().collect();
-        assert!(lines[2].ends_with("260 µs     900 µs  1.3 x the floor"), "{text}");
-        assert!(lines[3].ends_with("12.00 ms  130.00 ms  60.0 x the floor"), "{text}");
-        assert!(lines[6].ends_with("1,024  1,000,000  50 % of the disk"), "{text}");
-        assert!(lines[7].ends_with("512    500,000  25 % of the disk"), "{text}");
-        assert!(lines[9].contains("DISTURBED") && lines[9].contains("12 %"), "{text}");
+        assert!(lines[3].ends_with("260 µs    900 µs  1.3 x 500.00 ms 700.00 ms 2000 x"), "{text}");
+        assert!(lines[4].contains("12.00 ms 130.00 ms   60 x"), "{text}");
+        assert!(lines[4].ends_with("no answer in time"), "{text}");
+        assert!(lines[7].ends_with("1,024 1,000,000  50 % of the disk"), "{text}");
+        assert!(lines[8].ends_with("512   500,000  25 % of the disk"), "{text}");
+        assert!(lines[10].contains("DISTURBED") && lines[10].contains("12 %"), "{text}");
+        assert!(lines.iter().all(|line| line.chars().count() <= 80), "{text}");
     }
 }
