@@ -31,13 +31,12 @@ pub fn calm(figures: &Figures) -> String {
         pair("", &title("one at a time"), &title(&format!("{} a second", thousands(PER_SECOND)))),
         pair("Single records of 100 B", &heads, &heads),
         latency("  floor: a bare server", |all| all.machine),
-        latency("  one broker, one core", |all| all.one),
-        latency("  three brokers", |all| all.three),
+        latency("  1 broker, one core", |all| all.one),
+        latency("  3 brokers, one disk", |all| all.three),
         row("Highest rate, 1 KiB", "MB/s", "records/s", ""),
         row("  the disk alone", &disk, "", ""),
-        throughput("  one broker, one core", rate.one),
-        throughput("  three brokers", rate.three),
-        "   Three brokers write and flush every record three times, here on one disk.".to_owned(),
+        throughput("  1 broker, one core", rate.one),
+        throughput("  3 brokers, one disk", rate.three) + " for each copy",
     ];
     if steal_percent > STEAL_PERCENT_MAX {
         lines.push(format!(
@@ -120,8 +119,8 @@ mod tests {
         assert!(lines[4].contains("12.00 ms 130.00 ms   60 x"), "{text}");
         assert!(lines[4].ends_with("no answer in time"), "{text}");
         assert!(lines[7].ends_with("1,024 1,000,000  50 % of the disk"), "{text}");
-        assert!(lines[8].ends_with("512   500,000  25 % of the disk"), "{text}");
-        assert!(lines[10].contains("DISTURBED") && lines[10].contains("12 %"), "{text}");
+        assert!(lines[8].ends_with("512   500,000  25 % of the disk for each copy"), "{text}");
+        assert!(lines[9].contains("DISTURBED") && lines[9].contains("12 %"), "{text}");
         assert!(lines.iter().all(|line| line.chars().count() <= 80), "{text}");
     }
 }
