@@ -217,7 +217,9 @@ impl Brokers {
 
     /// Index of the member with this id.
     pub fn index_of(&self, id: BrokerId) -> Option<usize> {
-        self.members().into_iter().find(|at| self.id(*at) == id)
+        // A standalone broker has the id 0 in its configuration, and describes its topics with that id.
+        let has_id = |at: &usize| self.id(*at) == id || self.config(*at).cluster.broker == id.0;
+        self.members().into_iter().find(has_id)
     }
 
     pub fn config(&self, at: usize) -> &Config {
