@@ -5,7 +5,7 @@ mod cleaning;
 mod cluster;
 mod full_disk;
 mod groups;
-mod hostile;
+pub mod hostile;
 mod kill;
 mod storm;
 

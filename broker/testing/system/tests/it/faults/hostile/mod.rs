@@ -4,7 +4,7 @@
 //! [`frames`] makes the malformed frames and [`senders`] send them. [`connections`] holds the idle and slow
 //! connections.
 
-mod connections;
+pub mod connections;
 mod frames;
 mod senders;
 
