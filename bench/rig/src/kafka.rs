@@ -16,7 +16,7 @@ use corelog_protocol::batch::{BATCH_FORMAT, BatchBuilder, BatchView, Header, New
 use corelog_protocol::ids::ProducerId;
 
 /// Time after which a request has failed, with all its retries.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
 /// Topics in one request that creates topics.
 const CREATION_TOPICS_MAX: usize = 250;
@@ -99,11 +99,11 @@ pub struct Connection {
 
 impl Connection {
     pub fn open(address: SocketAddr, client_id: &str) -> Result<Self> {
-        let socket = TcpStream::connect_timeout(&address, PATIENCE);
+        let socket = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT);
         let socket = socket.with_context(|| format!("cannot connect to {address}"))?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
-        socket.set_write_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+        socket.set_write_timeout(Some(REQUEST_TIMEOUT))?;
         Ok(Self { socket: Arc::new(socket), client_id: client_id.into(), buffer: Vec::new() })
     }
 
@@ -152,7 +152,7 @@ impl Connection {
             let response = self.exchange::<R>(&request)?;
             let Some(error) = R::error(&response) else { return Ok(response) };
             ensure!(
-                RETRIABLE.contains(&error) && begin.elapsed() < PATIENCE,
+                RETRIABLE.contains(&error) && begin.elapsed() < REQUEST_TIMEOUT,
                 "{}: {error:?}",
                 R::NAME
             );

@@ -37,12 +37,37 @@ pub const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Polls a condition until it holds. Fails after [`PATIENCE`], with `awaited` in the error.
 pub fn until(awaited: &str, mut is_there: impl FnMut() -> bool) -> Result<()> {
+    retry(PATIENCE, Duration::from_millis(20), || {
+        ensure!(is_there(), "waited too long for {awaited}");
+        Ok(())
+    })
+}
+
+/// Repeats a costly attempt, such as a command, until it succeeds. Returns the last error if it seems to hang.
+pub fn eventually<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    // The cleaner may leave dead records for five minutes (I16).
+    retry(2 * PATIENCE, Duration::from_millis(250), attempt)
+}
+
+fn retry<T>(
+    timeout: Duration,
+    pause: Duration,
+    mut attempt: impl FnMut() -> Result<T>,
+) -> Result<T> {
     let begin = Instant::now();
-    while !is_there() {
-        ensure!(begin.elapsed() < PATIENCE, "waited {PATIENCE:?} for {awaited}");
-        std::thread::sleep(Duration::from_millis(20));
+    let mut is_reported = false;
+    loop {
+        let error = match attempt() {
+            Err(error) if begin.elapsed() < timeout => error,
+            result => return result,
+        };
+        // An attempt that can never succeed would otherwise look like a hang, for minutes.
+        if !is_reported && begin.elapsed() > timeout / 6 {
+            eprintln!("still trying after {:.0?}: {error:#}", begin.elapsed());
+            is_reported = true;
+        }
+        std::thread::sleep(pause);
     }
-    Ok(())
 }
 
 /// Time on a clock that all processes share. Also serves as a seed that differs in each run.

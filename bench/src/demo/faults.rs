@@ -9,7 +9,7 @@ use corelog_protocol::Durability;
 use corelog_protocol::ids::BrokerId;
 use corelog_rig::brokers::Brokers;
 use corelog_rig::drivers::corelog::Corelog;
-use corelog_rig::faults::{Fault, Injector, longest_outage, wait_for_service};
+use corelog_rig::faults::{Fault, Injector, outage, wait_for_service};
 use corelog_rig::history::Partition;
 use corelog_rig::report::thousands;
 use corelog_rig::rounds::counter;
@@ -133,7 +133,7 @@ impl FaultSequence<'_> {
         let results = self.run.results();
         let outages = led.iter().filter_map(|partition| {
             let times = results.history.acknowledged_at(*partition, level(*partition));
-            longest_outage(&times, from, until)
+            outage::longest(0, &times, from, until).map(|outage| outage.length)
         });
         let outage = outages.max().unwrap_or_default();
         drop(results);

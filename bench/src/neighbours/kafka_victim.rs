@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use corelog_kafka::codec::Uuid;
 use corelog_kafka::message::*;
 use corelog_rig::kafka;
-use corelog_rig::kafka::{Connection, PATIENCE};
+use corelog_rig::kafka::{Connection, REQUEST_TIMEOUT};
 
 use super::victim::{ADMIN_CLIENT_ID, Activity, CLIENT_ID, Kind, Operation, receive_until};
 
@@ -70,7 +70,7 @@ fn await_assignment(
         if let Some(topic) = beat()?.assignment.unwrap_or_default().topic_partitions.first() {
             return Ok(topic.topic_id);
         }
-        ensure!(begin.elapsed() < PATIENCE, "the member gets no partition");
+        ensure!(begin.elapsed() < REQUEST_TIMEOUT, "the member gets no partition");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

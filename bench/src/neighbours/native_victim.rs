@@ -7,7 +7,7 @@ use corelog::group::GroupConfig;
 use corelog::queue::QueueConfig;
 use corelog::transaction::TransactionalConfig;
 use corelog::{Client, Record};
-use corelog_rig::kafka::{PATIENCE, number_in};
+use corelog_rig::kafka::{REQUEST_TIMEOUT, number_in};
 
 use super::victim::{ADMIN_CLIENT_ID, Activity, CLIENT_ID, Kind, Operation, receive_until};
 
@@ -39,7 +39,8 @@ fn read_in_group(address: SocketAddr, topic: String) -> Result<Operation> {
     Ok(Box::new(move |number| {
         send(&client, &topic, number)?;
         let duplicates = receive_until(number, || {
-            let record = member.recv_blocking(PATIENCE)?.context("the member gets no record")?;
+            let record =
+                member.recv_blocking(REQUEST_TIMEOUT)?.context("the member gets no record")?;
             Ok(vec![number_in(record.value())?])
         })?;
         member.commit().wait()?;
@@ -64,7 +65,7 @@ fn work_on_jobs(address: SocketAddr, topic: String) -> Result<Operation> {
     Ok(Box::new(move |number| {
         send(&client, &topic, number)?;
         receive_until(number, || {
-            let job = worker.recv_blocking(PATIENCE)?.context("the worker gets no job")?;
+            let job = worker.recv_blocking(REQUEST_TIMEOUT)?.context("the worker gets no job")?;
             let received = number_in(job.value())?;
             job.accept().wait()?;
             Ok(vec![received])

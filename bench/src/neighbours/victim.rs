@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Error, Result, bail, ensure};
 use corelog_protocol::Durability;
 use corelog_rig::history::{Anomaly, History, ReadBatch, RecordId, Reply, Stream};
-use corelog_rig::kafka::{Connection, PATIENCE};
+use corelog_rig::kafka::{Connection, REQUEST_TIMEOUT};
 use corelog_rig::latency::Latencies;
 
 use super::target::Target;
@@ -173,7 +173,7 @@ pub fn receive_until(number: u64, mut receive: impl FnMut() -> Result<Vec<u64>>)
     let begin = Instant::now();
     let mut received = Vec::new();
     while !received.contains(&number) {
-        ensure!(begin.elapsed() < PATIENCE, "record {number} is not delivered");
+        ensure!(begin.elapsed() < REQUEST_TIMEOUT, "record {number} is not delivered");
         received.extend(receive()?);
     }
     Ok(received.len() as u64 - 1)
@@ -187,7 +187,10 @@ fn read_back(address: SocketAddr, topic: &str) -> Result<Vec<u64>> {
     let mut numbers = Vec::new();
     let mut offset = 0;
     while offset < end {
-        ensure!(begin.elapsed() < PATIENCE, "offset {offset} of topic {topic} cannot be read");
+        ensure!(
+            begin.elapsed() < REQUEST_TIMEOUT,
+            "offset {offset} of topic {topic} cannot be read"
+        );
         numbers.extend(connection.fetch_numbers(topic, &mut offset, 500)?);
     }
     Ok(numbers)

@@ -4,18 +4,15 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Stdio};
-use std::time::{Duration, Instant};
 
 use corelog::queue::headers;
 use corelog::{Client, ConsumedRecord, Position};
+use corelog_rig::{PATIENCE, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::machine;
 use crate::support::bench;
-
-/// Only ends a test that would otherwise hang.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 struct Demo {
     child: Child,
@@ -62,16 +59,8 @@ impl Drop for Demo {
     }
 }
 
-fn wait_until(subject: &str, mut condition: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !condition() {
-        assert!(begin.elapsed() < PATIENCE, "waited in vain until {subject}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 fn first_record(client: &Client, topic: &str) -> ConsumedRecord {
-    wait_until(&format!("{topic} exists"), || client.admin().describe_topic(topic).is_ok());
+    until(topic, || client.admin().describe_topic(topic).is_ok()).unwrap();
     let mut consumer = client.consumer();
     consumer.subscribe(topic, Position::Beginning);
     consumer.next_record(PATIENCE).unwrap().unwrap_or_else(|| panic!("{topic} stays empty"))
@@ -110,10 +99,11 @@ fn demo_fits_a_screen_and_keeps_a_cluster_with_traffic_until_ctrl_c() {
         assert_eq!(has_header(headers::REASON), topic == "mails.dead");
     }
     let admin = client.admin();
-    wait_until("billing has committed", || {
+    until("a commit of billing", || {
         let partitions = admin.group_lag("billing").unwrap_or_default();
         partitions.iter().any(|lag| lag.partition.committed.is_some())
-    });
+    })
+    .unwrap();
     assert!(admin.list_topics().unwrap().iter().all(|topic| !topic.name.starts_with("bench-")));
     drop((admin, client));
 

@@ -24,11 +24,6 @@ use crate::run::{Prepared, Progress, Run};
 use crate::scenario::{Messages, Scenario, Topics};
 use crate::schedule::Plan;
 
-/// The longest time between two acknowledgments around a fault. `times`: of acknowledgments, ascending; all ns.
-pub fn longest_outage(times: &[u64], from: u64, until: u64) -> Option<Duration> {
-    outage::longest(0, times, from, until).map(|outage| outage.length)
-}
-
 /// Keys and level of each producer.
 const PRODUCERS: [(u64, Durability); 7] = [
     (0, Durability::QuorumDurable),

@@ -13,15 +13,15 @@ use corelog_rig::drivers::corelog::Corelog;
 use corelog_rig::faults::{Fault, Injector, read_everything, report, wait_for_all};
 use corelog_rig::history::History;
 use corelog_rig::latency::median;
-use corelog_rig::os;
 use corelog_rig::run::{Prepared, Progress};
 use corelog_rig::scenario::Scenario;
 use corelog_rig::schedule::Plan;
+use corelog_rig::{eventually, os};
 
 use crate::support::bank::Bank;
 use crate::support::hosts::log_in;
 use crate::support::mixed_load::MixedLoad;
-use crate::support::shell::{Shell, eventually, is_caught_up};
+use crate::support::shell::{Shell, is_caught_up};
 use crate::support::{corelogd, in_folder, scaled, seed};
 
 #[derive(Clone, Copy, Debug)]

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use corelog_rig::brokers::{Brokers, Program, base_config};
+use corelog_rig::eventually;
 
 use crate::support::mixed_load::MixedLoad;
-use crate::support::shell::{Shell, eventually};
+use crate::support::shell::Shell;
 use crate::support::{corelogd, in_folder, repository};
 
 #[test]

@@ -11,10 +11,10 @@ use corelog_rig::brokers::{Brokers, base_config};
 use corelog_rig::bucket::{MinIo, attach, checkpoint};
 use corelog_rig::faults::{Fault, Injector};
 use corelog_rig::kafka::{Connection, topic_name};
-use corelog_rig::{PATIENCE, os};
+use corelog_rig::{PATIENCE, eventually, os};
 
 use super::restore::prepare;
-use crate::support::shell::{Shell, eventually};
+use crate::support::shell::Shell;
 use crate::support::{corelogd, in_folder, scaled, seed};
 
 const TOPICS: usize = 10_000;
@@ -90,12 +90,15 @@ fn small_disks_keep_a_month_through_kills_and_their_own_loss() -> Result<()> {
         }
         println!("sent {records} records in {:.0?}", began.elapsed());
         checkpoint(&client)?;
+        println!("took a restore point after {:.0?}", began.elapsed());
         verify(&brokers, topics, records)?;
 
+        drop(client);
         drop(brokers);
         let (mut restored, shell) = prepare(&folder.join("restored"), 1, &store)?;
         shell.run(&format!("corelogd restore {url} --data 1/data --take-over"))?;
         start(&mut restored)?;
+        println!("restored after {:.0?}", began.elapsed());
         verify(&restored, topics, records)
     })
 }
@@ -163,6 +166,9 @@ fn verify(brokers: &Brokers, topics: usize, records: usize) -> Result<()> {
         // The leader may change meanwhile.
         let through_kafka = eventually(|| read_through_kafka(brokers, &client, &name))?;
         ensure!(through_kafka == numbers, "{name} has other records for Kafka's clients");
+        if (topic + 1).is_multiple_of(topics / 5) {
+            println!("read topic {} of {topics}", topic + 1);
+        }
         Ok(())
     })
 }

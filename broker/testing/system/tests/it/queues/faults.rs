@@ -25,7 +25,7 @@ const WORK: Duration = Duration::from_millis(40);
 const LEASE: Duration = Duration::from_secs(2);
 /// A worker is killed in each round, and a leader in every tenth.
 const ROUND: Duration = Duration::from_millis(300);
-const PATIENCE: Duration = Duration::from_secs(600);
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// A line of a worker's log.
 #[derive(Serialize, Deserialize)]
@@ -112,7 +112,10 @@ fn work_off(jobs: u64, brokers: &mut Brokers) -> Result<()> {
     let mut failovers = Vec::new();
     let mut leaders_killed = 0;
     while total(&client, &config, QueueStatus::unfinished)? > 0 {
-        ensure!(begin.elapsed() < PATIENCE, "the queue is not finished after {PATIENCE:?}");
+        ensure!(
+            begin.elapsed() < DRAIN_TIME_MAX,
+            "the queue is not finished after {DRAIN_TIME_MAX:?}"
+        );
         let mut victim = workers.swap_remove(random.below(WORKERS as u64) as usize);
         ensure!(victim.try_wait()?.is_none(), "a worker has failed");
         drop(victim);

@@ -1,9 +1,10 @@
 //! The client's example `bank`, which must apply each transfer exactly once.
 
 use anyhow::{Result, ensure};
+use corelog_rig::eventually;
 use corelog_testhost::TestProcess;
 
-use super::shell::{Shell, eventually};
+use super::shell::Shell;
 
 pub struct Bank {
     shell: Shell,

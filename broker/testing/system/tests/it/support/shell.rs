@@ -7,12 +7,12 @@ use std::io::{Seek, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, thread};
 
 use anyhow::{Context, Result, ensure};
 use corelog_rig::brokers::{Brokers, withhold_variables};
-use corelog_rig::{PATIENCE, os};
+use corelog_rig::{eventually, os};
 use corelog_testhost::TestProcess;
 use serde_json::Value;
 
@@ -204,18 +204,6 @@ impl Shell {
         withhold_variables(&mut command);
         command.envs(&self.variables);
         command
-    }
-}
-
-/// Repeats an attempt until it succeeds. Returns the last error if it seems to hang.
-pub fn eventually<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    // The cleaner may leave dead records for five minutes (I16).
-    let deadline = Instant::now() + 2 * PATIENCE;
-    loop {
-        match attempt() {
-            Err(_) if Instant::now() < deadline => thread::sleep(Duration::from_millis(250)),
-            result => return result,
-        }
     }
 }
 
