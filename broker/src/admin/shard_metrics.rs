@@ -121,10 +121,8 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ("driver_disk_reads", "driver_disk_reads_total", "Reads from the disk."),
     ("driver_disk_zeroes", "driver_disk_zeroes_total", "Orders to fill a part of a file with zeros."),
     ("driver_disk_others", "driver_disk_others_total", "Other disk orders, such as opening or removing a file."),
-    ("driver_commit_ring_orders", "driver_commit_ring_orders_total", "Writes and flushes for \
-        which the shard waited on its own ring."),
-    ("driver_request_wait_hits", "driver_request_wait_hits_total", "Requests that came after a \
-        flush, before the executor had parked."),
+    ("driver_loop_passes", "driver_loop_passes_total", "Passes of the shard's loop."),
+    ("driver_loop_waits", "driver_loop_waits_total", "Passes after which the shard had nothing left to do."),
     ("driver_sockets_handed_over", "driver_sockets_handed_over_total", "Connections passed on to the shard that the client named."),
     ("driver_preambles_refused", "driver_preambles_refused_total", "Connections closed because \
         their first bytes or their TLS handshake were wrong or late."),

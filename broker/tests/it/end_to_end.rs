@@ -8,7 +8,7 @@ use corelog::{Client, Durability, Error, ErrorCode, Header, Offset, Position, Re
 use corelog_broker::Broker;
 use corelog_broker::config::Config;
 
-use crate::support::{PATIENCE, has_io_uring, real_directory, small_config, with_shards};
+use crate::support::{PATIENCE, real_directory, small_config, with_shards};
 
 fn start(directory: &Path, shards: usize) -> Broker {
     Broker::start(with_shards(small_config(directory), shards)).expect("it starts")
@@ -38,29 +38,6 @@ fn read_all(client: &Client, topic: &str, partitions: u32, count: usize) -> Vec<
     }
     assert_eq!(total, count);
     read
-}
-
-#[test]
-fn idle_shard_commits_on_its_own_ring_and_waits_there_for_the_next_request() {
-    let Some(directory) = real_directory().filter(|_| has_io_uring()) else { return };
-    let broker = start(directory.path(), 1);
-    let client = client(&broker);
-    client.admin().create_topic("orders", 1).expect("created");
-    let send = || {
-        let delivery = client.producer().send(&Record::to("orders").value("one"));
-        delivery.expect("accepted").wait().expect("acknowledged");
-    };
-    send();
-    for counter in ["driver_commit_ring_orders", "driver_request_wait_hits"] {
-        let before = broker.counters().total(counter);
-        // On a busy machine many waits miss, and up to 256 are skipped after each miss.
-        let has_grown = (0..200).any(|_| {
-            (0..100).for_each(|_| send());
-            broker.counters().total(counter) > before
-        });
-        assert!(has_grown, "{counter}");
-    }
-    broker.stop();
 }
 
 #[test]

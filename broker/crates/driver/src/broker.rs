@@ -169,8 +169,6 @@ impl Driver {
                 machine: machine(shard_config),
                 directories: directories.clone(),
                 flush: config.log.flush,
-                spins: config.runtime.spin_us > 0,
-                disk_wait: Duration::from_micros(config.runtime.disk_wait_us_max),
                 reclaimer: Reclaimer::start(),
                 helper: Helper::start(shard, handles[shard].clone()).map_err(StartError::thread)?,
                 bucket: BucketHandle::new(&worker, &handles[shard]),

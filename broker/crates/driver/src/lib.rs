@@ -8,8 +8,8 @@
 //! - `process` has the start, the signals, and the threads for health, audit and keys.
 //! - `config` reads the settings.
 //!
-//! The driver is the same with and without io_uring: `corelog_runtime` has the calls that differ. Only `commit_ring`
-//! needs io_uring. The driver knows nothing of the client.
+//! The driver is the same with and without io_uring: `corelog_runtime` has the calls that differ.
+//! The driver knows nothing of the client.
 
 mod broker;
 pub mod config;

@@ -1,8 +1,10 @@
 //! Tests of the driver alone: real executors, sockets and files around a test state machine. Each runs on both backends.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_base::io::connection::{Conn, DialId};
@@ -11,7 +13,10 @@ use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::time::{Nanos, Now};
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::preamble::Preamble;
-use corelog_runtime::{Executor, ExecutorConfig, IoBackend};
+use corelog_runtime::{
+    Buffer, DISK_CALLS_MAX, DirectFile, Executor, ExecutorConfig, IoBackend, OpenMode, Reactor,
+    sleep, spawn, spawn_blocking, yield_if_due,
+};
 use corelog_shard::ShardConfig;
 use corelog_shard::effect::{Effect, Effects};
 use corelog_shard::event::Event;
@@ -21,7 +26,9 @@ use corelog_testhost::{has_io_uring, real_directory};
 use crate::Driver;
 use crate::config::{Config, IoChoice};
 use crate::executor::machine::Machine;
+use crate::executor::mail::Mailbox;
 use crate::executor::memory::DmaMemory;
+use crate::net::readiness::watch_mailbox;
 use crate::process::fatal::FatalReason;
 
 /// Answers each line that a connection sends. The first word is the command:
@@ -360,12 +367,37 @@ fn is_available(backend: IoBackend) -> bool {
 fn on_executor(backend: IoBackend, test: impl AsyncFn()) {
     if is_available(backend) {
         let config = ExecutorConfig { io_bytes: 64 << 10, ..ExecutorConfig::default() };
-        Executor::new(backend, config).expect("an executor").run(test());
+        let main = async {
+            let is_done = Rc::new(Cell::new(false));
+            let event_loop = spawn(drive_reactor(Rc::clone(&is_done)));
+            test().await;
+            is_done.set(true);
+            event_loop.await;
+        };
+        Executor::new(backend, config)
+            .and_then(|executor| executor.run(main))
+            .expect("an executor");
     }
 }
 
-pub fn on_io_uring(test: impl AsyncFn()) {
-    on_executor(IoBackend::IoUring, test);
+/// The loop of a thread without a shard.
+async fn drive_reactor(is_done: Rc<Cell<bool>>) {
+    let reactor = Reactor::current();
+    loop {
+        reactor.take_completions();
+        reactor.take_events(|_, _| {});
+        let is_idle = reactor.run_tasks().await;
+        if is_done.get() {
+            return;
+        }
+        if is_idle { reactor.wait(None).await } else { reactor.poll().await }
+    }
+}
+
+/// Runs a test that needs an executor, but waits for nothing.
+pub fn on_threads(test: impl Future<Output = ()>) {
+    let executor = Executor::new(IoBackend::Threads, ExecutorConfig::default());
+    executor.and_then(|executor| executor.run(test)).expect("an executor");
 }
 
 pub fn on_both_executors(test: impl AsyncFn()) {
@@ -444,6 +476,25 @@ fn connection_is_closed_after_its_last_send() {
         assert_eq!(ask(&mut stream, "bye"), "bye");
         assert_eq!(read(&mut stream, &mut [0]).expect("the end"), 0);
         assert!(broker.counters().total("steps") > 0);
+        broker.stop();
+    });
+}
+
+#[test]
+fn loop_sleeps_between_requests() {
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        let mut stream = connect(&broker, ShardId::ANY);
+        assert_eq!(ask(&mut stream, "disk"), "toured");
+        for _ in 0..10 {
+            assert_eq!(ask(&mut stream, "wait"), "woken");
+        }
+        // A loop that spins would make tens of thousands of passes, with the same few steps.
+        let counters = broker.counters();
+        assert!(
+            counters.total("driver_loop_passes") < 10 * counters.total("steps"),
+            "{counters:?}"
+        );
         broker.stop();
     });
 }
@@ -672,7 +723,7 @@ fn more_ready_connections_than_one_round_takes_are_all_served() {
             assert_eq!(ask(&mut stream, "who"), "0");
             stream
         };
-        let mut streams: Vec<_> = (0..crate::net::readiness::EVENTS_MAX + 10).map(open).collect();
+        let mut streams: Vec<_> = (0..corelog_runtime::EVENTS_MAX + 10).map(open).collect();
 
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         writeln!(streams[0], "block {}", listener.local_addr().expect("bound")).expect("asked");
@@ -685,6 +736,71 @@ fn more_ready_connections_than_one_round_takes_are_all_served() {
     });
 }
 
+#[test]
+fn more_commits_than_the_ring_has_room_for_all_complete() {
+    const COMMITS: usize = 3 * DISK_CALLS_MAX;
+    on_both_executors(async || {
+        let Some(directory) = real_directory() else { return };
+        let path = directory.path().join("file");
+        std::fs::write(&path, vec![0xff; COMMITS * 4096]).unwrap();
+        let file = Rc::new(DirectFile::open(&path, OpenMode::default()).await.unwrap());
+
+        let commit = |block: usize| {
+            let file = Rc::clone(&file);
+            spawn(async move {
+                let mut buffer = Buffer::new(4096);
+                buffer.fill(block as u8);
+                let written = file.write_at(buffer.prefix(4096), block as u64 * 4096).await;
+                assert_eq!(written.unwrap(), 4096);
+                file.flush().await.unwrap();
+            })
+        };
+        for task in (0..COMMITS).map(commit).collect::<Vec<_>>() {
+            task.await;
+        }
+        for (block, bytes) in std::fs::read(&path).unwrap().chunks(4096).enumerate() {
+            assert_eq!(bytes, [block as u8; 4096]);
+        }
+
+        let beyond_any_file = file.write_at(Buffer::new(4096).prefix(4096), 1 << 63).await;
+        assert_eq!(beyond_any_file.unwrap_err().raw_os_error(), Some(libc::EINVAL));
+    });
+}
+
+#[test]
+fn timers_fire_while_a_call_hangs_and_the_call_completes_beside_a_busy_task() {
+    on_both_executors(async || {
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let is_complete = Rc::new(Cell::new(false));
+        let flag = Rc::clone(&is_complete);
+        spawn(async move { flag.set(spawn_blocking(move || released.recv().is_ok()).await) });
+
+        sleep(Duration::from_millis(2)).await;
+        assert!(!is_complete.get());
+
+        // The signal of a mailbox reaches the ring's eventfd from within another eventfd.
+        let mailboxes = Mailbox::connect_all(1).unwrap();
+        watch_mailbox(mailboxes[0].signal()).unwrap();
+        let signal = mailboxes[0].signal().try_clone_to_owned().unwrap();
+        let sender = std::thread::spawn(move || {
+            for _ in 0..20 {
+                rustix::io::write(&signal, &1_u64.to_ne_bytes()).unwrap();
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        });
+        while !sender.is_finished() {
+            sleep(Duration::from_millis(5)).await;
+        }
+
+        release.send(()).unwrap();
+        let given_up = std::time::Instant::now() + Duration::from_secs(60);
+        while !is_complete.get() {
+            assert!(std::time::Instant::now() < given_up, "a busy loop has missed the completion");
+            yield_if_due().await;
+        }
+    });
+}
+
 /// Without this, a shard would go on after a failed assertion, in a build that unwinds.
 #[test]
 fn panic_of_a_task_ends_the_executor_before_another_task_runs() {
@@ -692,12 +808,12 @@ fn panic_of_a_task_ends_the_executor_before_another_task_runs() {
         let (sender, polled) = std::sync::mpsc::channel();
         let test = async move || {
             for sender in [sender.clone(), sender.clone()] {
-                corelog_runtime::spawn(async move {
+                spawn(async move {
                     sender.send(()).expect("the test waits");
                     panic!("on purpose");
                 });
             }
-            corelog_runtime::sleep(Duration::from_secs(20)).await;
+            sleep(Duration::from_secs(20)).await;
         };
         assert!(std::thread::spawn(move || on_executor(backend, test)).join().is_err());
         assert_eq!(polled.try_iter().count(), 1, "{backend}");

@@ -9,13 +9,17 @@ use corelog_tuning::pin_thread;
 use glommio::{CpuSet, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 use tokio::runtime::{LocalOptions, LocalRuntime};
 
-use crate::{IoBackend, io_error, task};
+use crate::{IoBackend, Reactor, io_error, task};
 
 /// Disk calls that an executor runs at the same time without a queue. With threads, each takes one thread of the pool.
 pub const DISK_CALLS_MAX: usize = 64;
 
 /// Threads of the pool beside io_uring: a second one, so that one slow call does not block the next.
 const IO_URING_POOL_THREADS: usize = 2;
+
+/// glommio parks with ready tasks if its timer for preemption expires before the first of them has run, as after a
+/// SIGSTOP. The reactor decides when glommio looks at its rings, so that timer need never expire.
+const PREEMPT_TIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 thread_local! {
     static BACKEND: Cell<Option<IoBackend>> = const { Cell::new(None) };
@@ -47,7 +51,10 @@ pub struct ExecutorConfig {
 }
 
 /// Runs tasks on the thread that has created it. A panic in any task ends the executor.
-pub struct Executor(Kind);
+pub struct Executor {
+    kind: Kind,
+    spin: Duration,
+}
 
 enum Kind {
     IoUring(LocalExecutor),
@@ -60,15 +67,21 @@ impl Executor {
     /// # Errors
     /// If the kernel refuses the core, a descriptor, or the locked memory of a ring.
     pub fn new(backend: IoBackend, config: ExecutorConfig) -> io::Result<Self> {
-        Ok(Self(match backend {
+        let spin = config.spin;
+        let kind = match backend {
             IoBackend::IoUring => Kind::IoUring(with_io_uring(config)?),
             IoBackend::Threads => Kind::Threads(with_threads(config)?),
-        }))
+        };
+        Ok(Self { kind, spin })
     }
 
-    /// Runs `main` and the tasks that it spawns, until `main` is complete.
-    pub fn run<T>(self, main: impl Future<Output = T>) -> T {
-        match self.0 {
+    /// Runs `main` and the tasks that it spawns, until `main` is complete. One of them must drive the [`Reactor`].
+    ///
+    /// # Errors
+    /// If the kernel refuses a descriptor or a ring for the reactor. Then `main` has not started.
+    pub fn run<T>(self, main: impl Future<Output = T>) -> io::Result<T> {
+        let main = Reactor::serve(self.spin, main);
+        match &self.kind {
             Kind::IoUring(executor) => {
                 BACKEND.set(Some(IoBackend::IoUring));
                 executor.run(main)
@@ -78,6 +91,12 @@ impl Executor {
                 runtime.block_on(task::until_a_task_panics(main))
             }
         }
+    }
+}
+
+impl Drop for Executor {
+    fn drop(&mut self) {
+        Reactor::abandon();
     }
 }
 
@@ -91,6 +110,7 @@ fn with_io_uring(config: ExecutorConfig) -> io::Result<LocalExecutor> {
     let placement = config.core.map_or(Placement::Unbound, Placement::Fixed);
     let mut builder = LocalExecutorBuilder::new(placement)
         .io_memory(config.io_bytes)
+        .preempt_timer(PREEMPT_TIME)
         .blocking_thread_pool_placement(pool);
     if !config.spin.is_zero() {
         builder = builder.spin_before_park(config.spin);
@@ -115,7 +135,10 @@ fn with_threads(config: ExecutorConfig) -> io::Result<LocalRuntime> {
         }
     };
     tokio::runtime::Builder::new_current_thread()
-        .enable_all()
+        .enable_io()
+        // A call that the pool has completed goes before other tasks. A busy loop asks the epoll instance by itself.
+        .global_queue_interval(1)
+        .event_interval(1024)
         // The pool starts a thread when all others are busy, so a flush never waits in a queue behind reads.
         .max_blocking_threads(DISK_CALLS_MAX)
         // Keep idle threads: tokio panics if the pool is empty and the host refuses a new thread.

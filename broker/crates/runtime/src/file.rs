@@ -2,17 +2,25 @@
 
 use std::fs::File;
 use std::io;
+use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
 use glommio::io::DmaFile;
+use io_uring::types::{Fd, FsyncFlags};
+use io_uring::{opcode, squeue};
 use rustix::fs::{FallocateFlags, OFlags};
 use rustix::io::retry_on_intr;
 
 use crate::buffer::{HeapBuffer, ReadKind, WriteKind};
-use crate::{IoBackend, ReadBytes, WriteBytes, backend, io_error, spawn_blocking};
+use crate::reactor::in_glommio;
+use crate::{IoBackend, Reactor, ReadBytes, WriteBytes, backend, io_error, spawn_blocking};
+
+/// Longest write on the reactor's ring: a small commit, or the zeros ahead of it. Longer ones gain more from glommio's
+/// registered buffers.
+const RING_WRITE_BYTES_MAX: usize = 128 << 10;
 
 /// How a file is opened. The default opens an existing file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,6 +32,8 @@ pub struct OpenMode {
 }
 
 /// A file that is read and written past the page cache, except on tmpfs. Positions and lengths are multiples of 4 KiB.
+///
+/// A write or a flush must be awaited to its end. Dropping its future does not stop it.
 pub struct DirectFile(Kind);
 
 enum Kind {
@@ -49,7 +59,7 @@ impl DirectFile {
                 let mut options = glommio::io::OpenOptions::new();
                 options.read(true).write(true).custom_flags(flags);
                 options.create_new(is_new).mode(permissions);
-                Ok(Self(Kind::IoUring(options.dma_open(path).await.map_err(io_error)?)))
+                Ok(Self(Kind::IoUring(in_glommio(options.dma_open(path)).await.map_err(io_error)?)))
             }
             IoBackend::Threads => {
                 let mut options = File::options();
@@ -72,7 +82,7 @@ impl DirectFile {
     /// Returns the size in bytes.
     pub async fn size(&self) -> io::Result<u64> {
         match &self.0 {
-            Kind::IoUring(file) => file.file_size().await.map_err(io_error),
+            Kind::IoUring(file) => in_glommio(file.file_size()).await.map_err(io_error),
             Kind::Threads { file, .. } => on_pool(file, |file| Ok(file.metadata()?.len())).await,
         }
     }
@@ -80,7 +90,9 @@ impl DirectFile {
     /// Reserves the first `bytes` on the disk, and extends the file to that size.
     pub async fn allocate(&self, bytes: u64) -> io::Result<()> {
         match &self.0 {
-            Kind::IoUring(file) => file.pre_allocate(bytes, false).await.map_err(io_error),
+            Kind::IoUring(file) => {
+                in_glommio(file.pre_allocate(bytes, false)).await.map_err(io_error)
+            }
             Kind::Threads { file, .. } => {
                 on_pool(file, move |file| {
                     let flags = FallocateFlags::empty();
@@ -94,9 +106,9 @@ impl DirectFile {
     /// Reads once. Returns fewer than `len` bytes if the file ends before.
     pub async fn read_at(&self, position: u64, len: usize) -> io::Result<ReadBytes> {
         Ok(ReadBytes(match &self.0 {
-            Kind::IoUring(file) => {
-                ReadKind::IoUring(file.read_at_aligned(position, len).await.map_err(io_error)?)
-            }
+            Kind::IoUring(file) => ReadKind::IoUring(
+                in_glommio(file.read_at_aligned(position, len)).await.map_err(io_error)?,
+            ),
             Kind::Threads { file, .. } => {
                 // Allocated here, so that the allocator keeps no memory for each thread of the pool.
                 let mut buffer = HeapBuffer::new(len);
@@ -113,8 +125,19 @@ impl DirectFile {
     /// Writes once, and returns the number of bytes that the kernel has taken.
     pub async fn write_at(&self, bytes: WriteBytes, position: u64) -> io::Result<usize> {
         match (&self.0, bytes.0) {
+            (Kind::IoUring(file), WriteKind::IoUring(buffer))
+                if buffer.len() <= RING_WRITE_BYTES_MAX =>
+            {
+                let buffer = ManuallyDrop::new(buffer);
+                let write =
+                    opcode::Write::new(Fd(file.as_raw_fd()), buffer.as_ptr(), buffer.len() as u32);
+                // SAFETY: the buffer is released only after the completion. If the future is dropped, it leaks.
+                let written = unsafe { on_ring(write.offset(position).build()) }.await;
+                drop(ManuallyDrop::into_inner(buffer));
+                written
+            }
             (Kind::IoUring(file), WriteKind::IoUring(buffer)) => {
-                file.write_rc_at(buffer, position).await.map_err(io_error)
+                in_glommio(file.write_rc_at(buffer, position)).await.map_err(io_error)
             }
             (Kind::Threads { file, .. }, WriteKind::Threads(buffer, len)) => {
                 on_pool(file, move |file| {
@@ -129,7 +152,11 @@ impl DirectFile {
     /// `fdatasync`: makes the writes durable that were complete before this call.
     pub async fn flush(&self) -> io::Result<()> {
         match &self.0 {
-            Kind::IoUring(file) => file.fdatasync().await.map_err(io_error),
+            Kind::IoUring(file) => {
+                let flush = opcode::Fsync::new(Fd(file.as_raw_fd())).flags(FsyncFlags::DATASYNC);
+                // SAFETY: a flush refers to no memory.
+                unsafe { on_ring(flush.build()) }.await.map(drop)
+            }
             Kind::Threads { file, .. } => on_pool(file, File::sync_data).await,
         }
     }
@@ -147,7 +174,7 @@ impl DirectFile {
     /// Closes the file. One that is only dropped may stay open until the process ends.
     pub async fn close(self) -> io::Result<()> {
         match self.0 {
-            Kind::IoUring(file) => file.close().await.map_err(io_error)?,
+            Kind::IoUring(file) => in_glommio(file.close()).await.map_err(io_error)?,
             Kind::Threads { file, .. } => spawn_blocking(move || drop(file)).await,
         }
         Ok(())
@@ -173,6 +200,15 @@ fn open_direct(options: &std::fs::OpenOptions, path: &Path) -> io::Result<(File,
     }
     let inode = file.metadata()?.ino();
     Ok((file, inode))
+}
+
+/// # Safety
+/// As for [`Ring::execute`](crate::ring::Ring::execute).
+async unsafe fn on_ring(operation: squeue::Entry) -> io::Result<usize> {
+    let reactor = Reactor::current();
+    let ring = reactor.ring().expect("a file cannot leave the thread of its executor");
+    // SAFETY: the caller keeps the memory valid.
+    unsafe { ring.execute(operation) }.await
 }
 
 async fn on_pool<T: Send + 'static>(

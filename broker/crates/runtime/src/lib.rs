@@ -1,24 +1,26 @@
 //! The calls through which a shard's thread waits: tasks, timers, sockets and direct I/O.
 //!
-//! Each call has one arm for each [`IoBackend`], and decides nothing else. So the driver and the bench's floor are written once.
-//! The exception is [`SideRing`], which needs io_uring.
+//! The calls work on both kinds of [`IoBackend`], so the driver is written once.
 //!
 //! | | `IoUring` | `Threads` |
 //! | --- | --- | --- |
 //! | executor | glommio | tokio's, on one thread |
-//! | sockets | io_uring | epoll |
-//! | reads, writes, flushes | io_uring | `pread`, `pwrite` and `fdatasync` on a pool of threads |
+//! | sockets and timers | epoll | epoll |
+//! | small writes and flushes | the reactor's io_uring | `pwrite` and `fdatasync` on a pool of threads |
+//! | reads and large writes | glommio's io_uring | `pread` and `pwrite` on that pool |
 //! | buffers | registered with the kernel, if the limit of locked memory allows | from the heap |
-//! | timers | glommio's | short ones are a timerfd, long ones are tokio's |
 //!
-//! Start reading at [`Executor`]. All other calls must run inside [`Executor::run`], unless they say otherwise.
-//! Decision 25 has the reasons.
+//! Start reading at [`Executor`], and go on with [`Reactor`]. All other calls must run inside [`Executor::run`], unless
+//! they say otherwise. Decisions 25 and 40 have the reasons.
 
 mod buffer;
 mod executor;
 mod file;
 mod net;
-mod side_ring;
+mod poller;
+mod reactor;
+mod ring;
+mod scheduler;
 mod task;
 mod timer;
 
@@ -29,9 +31,11 @@ pub use buffer::{Buffer, ReadBytes, WriteBytes};
 pub use corelog_tuning::IoBackend;
 pub use executor::{DISK_CALLS_MAX, Executor, ExecutorConfig, backend};
 pub use file::{DirectFile, OpenMode};
-pub use net::{Listener, ReadableWatch, Socket};
-pub use side_ring::SideRing;
-pub use task::{Task, spawn, spawn_blocking, yield_now, yield_to_io};
+pub use net::Socket;
+pub use poller::{EVENTS_MAX, TOKEN_MAX};
+pub use reactor::Reactor;
+pub use scheduler::{QUANTUM, yield_if_due};
+pub use task::{Task, spawn, spawn_blocking};
 pub use timer::{Timer, sleep};
 
 /// Pause after descriptors or memory have run out, so that some can be released meanwhile.

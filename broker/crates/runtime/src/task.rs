@@ -1,4 +1,4 @@
-//! Tasks, and how they give way to each other.
+//! Tasks, and calls on the pool of threads.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -6,11 +6,12 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
 
 use futures_lite::FutureExt;
 
-use crate::{IoBackend, backend, sleep};
+use crate::reactor::in_glommio;
+use crate::scheduler::Scheduler;
+use crate::{IoBackend, backend};
 
 /// Handle of a task. Awaiting it gives the task's result. If the handle is dropped, the task goes on.
 pub struct Task<T>(Handle<T>);
@@ -23,7 +24,7 @@ enum Handle<T> {
 /// Starts a task on the calling thread's executor. glommio may poll the task within this call, and tokio never does.
 pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
     // Boxed, so that the code of both executors is not compiled again for each type of future.
-    let future = future.boxed_local();
+    let future = Scheduler::observe(future.boxed_local());
     Task(match backend() {
         IoBackend::IoUring => Handle::IoUring(glommio::spawn_local(future).detach()),
         IoBackend::Threads => Handle::Threads(tokio::task::spawn_local(report_panic(future))),
@@ -31,7 +32,7 @@ pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
 }
 
 impl<T> Task<T> {
-    /// Ends the task, and waits until its future is dropped.
+    /// Ends the task, and waits until its future is dropped. The loop must have ended: it would not notice this.
     pub async fn cancel(self) {
         match self.0 {
             Handle::IoUring(handle) => {
@@ -97,26 +98,9 @@ pub async fn spawn_blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send +
     // Boxed for the same reason as a task.
     let call: Box<dyn FnOnce() -> T + Send> = Box::new(call);
     match backend() {
-        IoBackend::IoUring => glommio::executor().spawn_blocking(call).await,
+        IoBackend::IoUring => in_glommio(glommio::executor().spawn_blocking(call)).await,
         IoBackend::Threads => {
             tokio::task::spawn_blocking(call).await.expect("a call on the pool has panicked")
         }
-    }
-}
-
-/// Queues the calling task behind the tasks that are ready.
-pub async fn yield_now() {
-    match backend() {
-        IoBackend::IoUring => glommio::executor().yield_now().await,
-        IoBackend::Threads => futures_lite::future::yield_now().await,
-    }
-}
-
-/// Like [`yield_now`], and also lets the executor process its timers and I/O completions.
-pub async fn yield_to_io() {
-    match backend() {
-        // glommio polls its rings only when no task is ready, or after 100 ms. So the task must really sleep.
-        IoBackend::IoUring => sleep(Duration::from_micros(2)).await,
-        IoBackend::Threads => tokio::task::yield_now().await,
     }
 }

@@ -1,64 +1,109 @@
-//! Timers.
+//! Timers. Each pass of the loop compares them with the clock. One timerfd, the *alarm*, ends a wait for the earliest.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::pin::Pin;
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
 
-use futures_lite::FutureExt;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
 };
-use tokio::io::unix::AsyncFd;
 
-use crate::net::watch_with_epoll;
-use crate::{IoBackend, backend};
-
-/// With threads, a shorter timer takes a descriptor. tokio's own timers are about 1 ms late, which would stretch the
-/// pauses of the cleaner tenfold. Longer timers are the timeouts of connections, which are many and may be late.
-const COARSE_TIME_MIN: Duration = Duration::from_millis(200);
+use crate::Reactor;
 
 /// The future of [`sleep`].
-pub struct Timer(Kind);
+pub struct Timer {
+    key: TimerKey,
+}
 
-enum Kind {
-    IoUring(glommio::timer::Timer),
-    Exact(AsyncFd<OwnedFd>),
-    Coarse(Pin<Box<tokio::time::Sleep>>),
-    Elapsed,
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct TimerKey {
+    deadline: Instant,
+    /// Tells timers with the same deadline apart.
+    number: u64,
 }
 
 /// Returns a future that is ready when `time` has passed, counted from this call.
 pub fn sleep(time: Duration) -> Timer {
-    let coarse = || Kind::Coarse(Box::pin(tokio::time::sleep(time)));
-    Timer(match backend() {
-        IoBackend::IoUring => Kind::IoUring(glommio::timer::Timer::new(time)),
-        // A timerfd with this time would never fire.
-        IoBackend::Threads if time.is_zero() => Kind::Elapsed,
-        IoBackend::Threads if time >= COARSE_TIME_MIN => coarse(),
-        // Descriptors may have run out.
-        IoBackend::Threads => start_timerfd(time).map_or_else(|_| coarse(), Kind::Exact),
-    })
-}
-
-fn start_timerfd(time: Duration) -> io::Result<AsyncFd<OwnedFd>> {
-    let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
-    let it_value = time.try_into().map_err(io::Error::other)?;
-    let once = Itimerspec { it_value, it_interval: Default::default() };
-    timerfd_settime(&timer, TimerfdTimerFlags::empty(), &once)?;
-    watch_with_epoll(timer)
+    let reactor = Reactor::current();
+    let created = &reactor.timers().created;
+    created.update(|count| count + 1);
+    let key = TimerKey { deadline: Instant::now() + time, number: created.get() };
+    Timer { key }
 }
 
 impl Future for Timer {
     type Output = ();
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        match &mut self.0 {
-            Kind::IoUring(timer) => timer.poll(cx).map(drop),
-            Kind::Exact(timer) => timer.poll_read_ready(cx).map(drop),
-            Kind::Coarse(timer) => timer.as_mut().poll(cx),
-            Kind::Elapsed => Poll::Ready(()),
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        if Instant::now() >= self.key.deadline {
+            return Poll::Ready(());
         }
+        Reactor::current().timers().tasks.borrow_mut().insert(self.key, cx.waker().clone());
+        Poll::Pending
+    }
+}
+
+impl Drop for Timer {
+    fn drop(&mut self) {
+        if let Some(reactor) = Reactor::try_current() {
+            reactor.timers().tasks.borrow_mut().remove(&self.key);
+        }
+    }
+}
+
+/// The timers of one thread.
+pub(crate) struct Timers {
+    tasks: RefCell<BTreeMap<TimerKey, Waker>>,
+    created: Cell<u64>,
+    /// It is watched edge-triggered, so each expiry is an event, and it is never read.
+    alarm: OwnedFd,
+    /// In the past if the alarm is not set.
+    alarm_at: Cell<Instant>,
+}
+
+impl Timers {
+    pub fn new() -> io::Result<Self> {
+        Ok(Self {
+            tasks: RefCell::default(),
+            created: Cell::new(0),
+            alarm: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
+            alarm_at: Cell::new(Instant::now()),
+        })
+    }
+
+    pub fn alarm(&self) -> BorrowedFd<'_> {
+        self.alarm.as_fd()
+    }
+
+    pub fn wake_due(&self, now: Instant) {
+        let mut tasks = self.tasks.borrow_mut();
+        while let Some(due) = tasks.first_entry().filter(|first| first.key().deadline <= now) {
+            due.remove().wake();
+        }
+    }
+
+    /// Makes the alarm ring by the next timer, and by `deadline`. Returns false if one of them is due already.
+    pub fn set_alarm(&self, deadline: Option<Instant>) -> bool {
+        let next_timer = self.tasks.borrow().first_key_value().map(|(key, _)| key.deadline);
+        let Some(earliest) = next_timer.into_iter().chain(deadline).min() else { return true };
+        let now = Instant::now();
+        if earliest <= now {
+            return false;
+        }
+
+        // Most deadlines move on with each request. An alarm that rings too early costs less than setting it each time.
+        let rings_in_time = now < self.alarm_at.get() && self.alarm_at.get() <= earliest;
+        if !rings_in_time {
+            let it_value = (earliest - now).try_into().expect("instants differ by a timespec");
+            let once = Itimerspec { it_value, it_interval: Default::default() };
+            timerfd_settime(&self.alarm, TimerfdTimerFlags::empty(), &once)
+                .expect("a timerfd takes any positive time");
+            self.alarm_at.set(earliest);
+        }
+        true
     }
 }

@@ -14,6 +14,7 @@ mod kafka;
 mod layout;
 mod listen;
 mod listeners;
+mod removed;
 mod security;
 mod sizes;
 mod suggest;
@@ -78,6 +79,9 @@ pub struct Config {
     /// address. Its data directories would otherwise be refused as a copy.
     #[serde(skip)]
     pub is_moved: bool,
+    /// The settings of earlier releases that the file or the environment still has. The start warns of them.
+    #[serde(skip)]
+    pub removed_settings: Vec<String>,
     /// Applies to one start and is not read from the file: give up the records that only lost files had.
     #[serde(skip)]
     pub accepts_lost_files: bool,
@@ -143,9 +147,6 @@ pub struct RuntimeSettings {
     /// Time for which an idle executor spins before it sleeps. Must not be used with durable writes: flushes run on the
     /// same core.
     pub spin_us: u64,
-    /// Longest time that an idle shard waits for a small write, a flush or the next request without parking its executor.
-    /// 0 turns this off. Timers, new connections and forwarded requests may be delayed by four times this.
-    pub disk_wait_us_max: u64,
     /// The process aborts if a shard sends no heartbeat for this long.
     pub watchdog_ms: u64,
     /// Time limit for a graceful stop. Shards that are still running then are aborted.
@@ -189,6 +190,7 @@ impl Default for Config {
             network: NetworkSettings::default(),
             runtime: RuntimeSettings::default(),
             is_moved: false,
+            removed_settings: Vec::new(),
             accepts_lost_files: false,
             lists_all_brokers: false,
             lost_disks: Vec::new(),
@@ -223,7 +225,6 @@ impl Default for RuntimeSettings {
             housekeeping_cores: Vec::new(),
             share_cores: false,
             spin_us: 0,
-            disk_wait_us_max: 500,
             watchdog_ms: 10_000,
             stop_ms_max: 30_000,
             record_requests: true,
@@ -272,6 +273,8 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let mut table: toml::Table = toml::from_str(text)
             .map_err(|error| ConfigError(format!("The file is not valid TOML: {error}")))?;
+        let mut variables: Vec<_> = variables.into_iter().collect();
+        let removed_settings = removed::take(&mut table, &mut variables);
         let known = known_keys();
         if let Some(unknown) = suggest::unknown_key(&table, &known) {
             return Err(ConfigError(unknown));
@@ -286,7 +289,7 @@ impl Config {
         }
         let config: Self = table.clone().try_into().map_err(|error| wrong_value(table, &error))?;
         config.check()?;
-        Ok(config)
+        Ok(Self { removed_settings, ..config })
     }
 
     /// For tests of applications: accepts data directories on tmpfs, where no acknowledgment is durable. Shrinks the
@@ -382,7 +385,6 @@ impl Config {
         within!(network.preambles_per_address_max, 1, 1 << 20);
         within!(network.preamble_ms_max, 10, 60_000);
         within!(runtime.spin_us, 0, 1_000_000);
-        within!(runtime.disk_wait_us_max, 0, 1_000);
         within!(runtime.watchdog_ms, 1_000, 3_600_000);
         within!(runtime.stop_ms_max, 100, 3_600_000);
         within!(log.retention_ms, 0, 1 << 50);

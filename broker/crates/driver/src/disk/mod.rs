@@ -3,7 +3,6 @@
 //! An order waits in `orders` until `workers` executes it. `directories` and `identity` check the directories at a start.
 //! `inspect` and `recover` work on the files of a stopped broker, and `restore` makes them from a bucket.
 
-pub(crate) mod commit_ring;
 pub(crate) mod delays;
 pub(crate) mod directories;
 pub(crate) mod file_watch;

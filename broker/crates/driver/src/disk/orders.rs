@@ -11,7 +11,6 @@ use corelog_base::io::time::Monotonic;
 use corelog_base::log_limit::OncePerSecond;
 use corelog_runtime::{Buffer, DirectFile};
 
-use super::commit_ring::CommitRing;
 use super::directories::Directories;
 use super::file_watch::NamedFile;
 use super::read_limit::ReadLimit;
@@ -43,8 +42,6 @@ impl OpenFile {
 pub struct Disks {
     directories: Directories,
     pub flush: FlushMethod,
-    /// None without io_uring, if the operator has turned it off, or if the kernel has refused it.
-    pub commit_ring: Option<Rc<CommitRing>>,
     pub files: BTreeMap<FileId, Rc<OpenFile>>,
     /// The open files that should have their name now. A file is not listed while the shard renames or replaces it.
     named: BTreeMap<FileId, NamedFile>,
@@ -64,16 +61,10 @@ pub struct Disks {
 }
 
 impl Disks {
-    pub fn new(
-        directories: Directories,
-        flush: FlushMethod,
-        reclaimer: Reclaimer,
-        commit_ring: Option<CommitRing>,
-    ) -> Self {
+    pub fn new(directories: Directories, flush: FlushMethod, reclaimer: Reclaimer) -> Self {
         Self {
             directories,
             flush,
-            commit_ring: commit_ring.map(Rc::new),
             files: BTreeMap::new(),
             named: BTreeMap::new(),
             next_checked: FileId(0),
@@ -203,23 +194,6 @@ impl Disks {
     /// Number of orders that have started and not completed.
     pub fn in_flight(&self) -> usize {
         self.in_flight
-    }
-
-    /// Number of orders that are queued or in flight.
-    pub fn orders(&self) -> usize {
-        self.in_flight + self.queue.len()
-    }
-
-    /// Keeps the waits of the commit ring short for a while: see [`CommitRing::on_disturbed`].
-    pub fn on_disturbed(&self) {
-        if let Some(ring) = &self.commit_ring {
-            ring.on_disturbed(std::time::Instant::now());
-        }
-    }
-
-    /// Returns the commit ring if the caller's `own_orders` are the only orders.
-    pub fn commit_ring_for(&self, own_orders: usize) -> Option<Rc<CommitRing>> {
-        self.commit_ring.as_ref().filter(|_| self.orders() == own_orders).cloned()
     }
 
     /// Drops the orders that have not started, and wakes the idle workers so that they end.

@@ -1,4 +1,4 @@
-//! Executes disk orders with the executor, or on the commit ring. A fixed set of worker tasks takes them from a queue, so that a
+//! Executes disk orders. A fixed set of worker tasks takes them from a queue, so that a
 //! commit spawns no task. Reads and writes are direct and at most 1 MiB each.
 //!
 //! Operations on names (creating folders, listings, removals) always run on the blocking pool. An
@@ -8,21 +8,19 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::Instant;
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId, ListedFile};
 use corelog_base::io::memory::{Memory, Slot};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_runtime::{
     Buffer, DISK_CALLS_MAX, DirectFile, OpenMode, SHORTAGE_PAUSE, WriteBytes, sleep, spawn,
-    spawn_blocking,
+    spawn_blocking, yield_if_due,
 };
 
-use super::commit_ring::{self, CommitRing};
 use super::identity;
 use super::orders::OpenFile;
 use crate::config::FlushMethod;
-use crate::executor::core::{Core, Inner, Life};
+use crate::executor::core::{Core, Life};
 
 /// Largest single read or write. Longer orders are split.
 const IO_BYTES_MAX: usize = 1 << 20;
@@ -47,10 +45,11 @@ pub async fn work(core: Rc<Core>) {
                 DiskDone::Failed(error)
             }
         };
-        core.with(|inner| inner.on_disk_done(op, done));
-        if matches!(order, DiskOrder::Flush { .. }) {
-            core.with(|inner| inner.schedule.on_work_done());
+        // Dozens of reads may complete at once, and the shard checks the bytes of each.
+        if matches!(order, DiskOrder::Read { .. }) {
+            yield_if_due().await;
         }
+        core.with(|inner| inner.on_disk_done(op, done));
     }
 }
 
@@ -65,13 +64,7 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
         DiskOrder::Flush { file } => {
             let file = file_of(core, file)?;
             if file.needs_flush.get() {
-                match commit_ring_if_idle(core).await {
-                    Some(ring) => {
-                        let flushed = ring.flush(&file.direct, || serve_requests(core)).await;
-                        flushed.map_err(disk_error)?
-                    }
-                    None => file.direct.flush().await.map_err(disk_error)?,
-                }
+                file.direct.flush().await.map_err(disk_error)?;
                 file.needs_flush.set(core.with(|inner| inner.disks.flush) != FlushMethod::Dsync);
             }
             Ok(DiskDone::Done)
@@ -143,60 +136,6 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
     }
 }
 
-/// Returns the commit ring if the shard has nothing to do but the caller's order. An order counts as in flight
-/// until it completes, so the ring never gets a second one.
-async fn commit_ring_if_idle(core: &Core) -> Option<Rc<CommitRing>> {
-    let ring =
-        core.with(|inner| inner.disks.commit_ring_for(1)).filter(|ring| ring.try_admit_order())?;
-    // The step that gave this order may have woken other tasks.
-    let is_idle = prepare_wait(core, 1).await;
-    core.with(|inner| inner.counters.commit_ring_orders += u64::from(is_idle));
-    is_idle.then_some(ring)
-}
-
-/// Lets the other tasks run, and fits the next wait to the timers that they have set. Returns whether the shard is idle.
-async fn prepare_wait(core: &Core, own_orders: usize) -> bool {
-    let is_idle = core.run_until_idle(own_orders).await;
-    core.with(|inner| {
-        if let Some(ring) = &inner.disks.commit_ring {
-            let now = Instant::now();
-            ring.plan_waits(now, inner.schedule.until_timer(now));
-        }
-    });
-    is_idle
-}
-
-/// Serves the requests that have come during an order of the commit ring. Returns whether the shard is idle again.
-async fn serve_requests(core: &Core) -> bool {
-    core.with(Inner::wake_ready_connections);
-    prepare_wait(core, 1).await
-}
-
-/// The only task that blocks the thread between requests. A second one could block before the first one's requests are read.
-pub async fn idle_loop(core: Rc<Core>) {
-    while core.life() != Life::Dead {
-        std::future::poll_fn(|cx| core.with(|inner| inner.schedule.poll_work_done(cx))).await;
-        wait_for_request_if_idle(&core).await;
-    }
-}
-
-/// Waits for the next requests without parking the executor, while the shard has nothing else to do.
-async fn wait_for_request_if_idle(core: &Core) {
-    // A consumer's next fetch comes before the next record, and leaves the shard idle.
-    while let Some(ring) = core.with(|inner| inner.disks.commit_ring_for(0))
-        && prepare_wait(core, 0).await
-    {
-        // No task is ready now. So a return parks the executor, as the ring expects when it declines a wait.
-        core.with(|inner| inner.schedule.on_idle());
-        if !ring.try_begin_request_wait() || !ring.block_for_request() {
-            return;
-        }
-
-        core.with(|inner| inner.counters.request_wait_hits += 1);
-        core.with(Inner::wake_ready_connections);
-    }
-}
-
 async fn open(core: &Core, path: &Path, is_new: bool) -> Result<DirectFile, DiskError> {
     let mode = OpenMode {
         create: is_new.then_some(identity::FILE_MODE),
@@ -228,15 +167,7 @@ async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize)
     let first_len = len.min(IO_BYTES_MAX);
     let loan = Loan::new(core, slot);
     let buffer = core.with(|inner| inner.memory.prefix(slot, first_len));
-    let ring =
-        if len <= commit_ring::WRITE_BYTES_MAX { commit_ring_if_idle(core).await } else { None };
-    let written = match ring {
-        Some(ring) => {
-            let written = ring.write(&file.direct, buffer, position, || serve_requests(core)).await;
-            written.map_err(disk_error)?
-        }
-        None => file.direct.write_at(buffer, position).await.map_err(disk_error)?,
-    };
+    let written = file.direct.write_at(buffer, position).await.map_err(disk_error)?;
     check_full_length(written, first_len)?;
 
     for done in (first_len..len).step_by(IO_BYTES_MAX) {

@@ -6,6 +6,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use corelog_base::io::time::{Monotonic, Now};
 use corelog_protocol::time::WallCache;
 
+/// The clock starts at one second, so that no valid time is 0.
+const FIRST_READING: Monotonic = Monotonic(1_000_000_000);
+
 /// All shards of a process count from the same instant.
 fn start() -> Instant {
     static START: OnceLock<Instant> = OnceLock::new();
@@ -33,15 +36,14 @@ impl Clock {
         self.wall.now(since(self.start), read_wall)
     }
 
-    /// Time until `then`, or zero if it has passed.
-    pub fn until(&self, then: Monotonic) -> Duration {
-        Duration::from_nanos((then - since(self.start)).0)
+    /// The instant at which the clock reads `time`. `None` if the system cannot represent it.
+    pub fn instant_of(&self, time: Monotonic) -> Option<Instant> {
+        self.start.checked_add(Duration::from_nanos(time.0.saturating_sub(FIRST_READING.0)))
     }
 }
 
 fn since(start: Instant) -> Monotonic {
-    // Starts at one second, so that no valid time is 0.
-    Monotonic(start.elapsed().as_nanos() as u64 + 1_000_000_000)
+    Monotonic(start.elapsed().as_nanos() as u64 + FIRST_READING.0)
 }
 
 /// Returns the time since the Unix epoch.

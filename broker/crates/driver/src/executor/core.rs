@@ -3,8 +3,8 @@
 //! Events come in at [`Core::deliver`], which applies the effects of each step before it returns. An effect that
 //! completes immediately, such as a send that the kernel accepts in full, is reported to the shard in the same call.
 //!
-//! All state is in one `RefCell`. It is borrowed only inside polls, never across an await. Tasks on the same executor do
-//! the I/O: see `executor`, `accept`, `readiness`, `serve`, `dial` and `disk`.
+//! All state is in one `RefCell`. It is borrowed only inside polls, never across an await. The `event_loop` serves the
+//! connections, and tasks on the same executor do the other I/O: see `accept`, `dial` and `disk`.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ use corelog_base::io::time::Now;
 use corelog_base::io::verify::Verdict;
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_base::log_limit::OncePerSecond;
-use corelog_runtime::{IoBackend, backend, yield_now};
+use corelog_runtime::{IoBackend, backend};
 use corelog_shard::Shard;
 use corelog_shard::effect::{Effect, Effects};
 use corelog_shard::event::Event;
@@ -42,13 +42,8 @@ use crate::net::dial_queue::{Dial, DialQueue};
 use crate::net::further_ports::ListenerNames;
 use crate::net::gate::GateHandle;
 use crate::net::preambles::PendingPreambles;
-use crate::net::readiness::{MAILBOX, Readiness};
 use crate::net::tls::CIPHERTEXT_BYTES;
 use crate::process::audit::AuditLog;
-
-/// Yields after which a shard counts as busy. A request needs one each for its connection, the turn, and a task that the turn
-/// wakes. The last one shows that no task is left.
-const YIELDS_MAX: u32 = 4;
 
 /// Lifecycle of a shard, as the driver sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,7 +76,6 @@ pub struct Inner {
     pub bucket: Option<BucketHandle>,
     audit: Arc<AuditLog>,
     pub connections: Connections,
-    pub readiness: Rc<Readiness>,
     pub disks: Disks,
     pub mailbox: Mailbox,
     pub dials: DialQueue,
@@ -94,8 +88,6 @@ pub struct Inner {
     pub schedule: Schedule,
     pub counters: DriverCounters,
     lifecycle: Lifecycle,
-    /// Steps of the state machine so far.
-    steps: u64,
     step_timer: StepTimer,
     effects: Effects,
     /// Completions that occurred while an effect was applied, for the next steps.
@@ -119,7 +111,6 @@ impl Lifecycle {
 impl Core {
     pub fn new(
         machine: Box<dyn Machine>,
-        readiness: Rc<Readiness>,
         disks: Disks,
         mailbox: Mailbox,
         gate: Option<GateHandle>,
@@ -139,7 +130,6 @@ impl Core {
                 bucket: None,
                 audit,
                 connections: Connections::default(),
-                readiness,
                 disks,
                 mailbox,
                 dials: DialQueue::default(),
@@ -153,7 +143,6 @@ impl Core {
                     ..DriverCounters::default()
                 },
                 lifecycle: Lifecycle { life: Life::Recovering, task: WaitingTask::default() },
-                steps: 0,
                 step_timer: StepTimer::default(),
                 effects: Effects::default(),
                 pending: VecDeque::new(),
@@ -173,26 +162,6 @@ impl Core {
 
     pub fn life(&self) -> Life {
         self.inner.borrow().life()
-    }
-
-    /// Lets the other tasks run. Returns whether they have no work left, and the caller's `own_orders` are the only disk orders.
-    pub async fn run_until_idle(&self, own_orders: usize) -> bool {
-        for _ in 0..YIELDS_MAX {
-            let steps_before = self.with(|inner| inner.steps);
-            yield_now().await;
-            let inner = self.inner.borrow();
-            if inner.disks.orders() != own_orders {
-                break;
-            }
-            // Any step may have woken a task, which is then queued behind this one.
-            if inner.steps == steps_before
-                && !inner.schedule.is_turn_requested()
-                && !inner.readiness.has_unread()
-            {
-                return true;
-            }
-        }
-        false
     }
 }
 
@@ -244,7 +213,6 @@ impl Inner {
             }
             let now = self.schedule.now();
             let mut effects = std::mem::take(&mut self.effects);
-            self.steps += 1;
             let cause = cause_of(&event);
             self.step_timer.begin(now.monotonic, cpu_time_ns);
 
@@ -262,11 +230,7 @@ impl Inner {
 
     fn apply(&mut self, now: Now, effect: Effect, pieces: &[Piece]) {
         match effect {
-            Effect::Receive { conn, target } => {
-                if let Some(connection) = self.connections.get(conn) {
-                    connection.receive(target);
-                }
-            }
+            Effect::Receive { conn, target } => self.connections.receive(conn, target),
             Effect::Pause { conn } => {
                 if let Some(connection) = self.connections.get(conn) {
                     connection.reading = Reading::Paused;
@@ -276,9 +240,8 @@ impl Inner {
                 self.send(conn, &pieces[range.start as usize..range.end as usize]);
             }
             Effect::Close { conn, after_sends } => {
-                if let Some(connection) = self.connections.get(conn) {
-                    connection.close(if after_sends { Closing::AfterSends } else { Closing::Now });
-                }
+                let closing = if after_sends { Closing::AfterSends } else { Closing::Now };
+                self.connections.close(conn, closing);
             }
             Effect::ResetOnClose { conn } => {
                 if let Some(connection) = self.connections.get(conn) {
@@ -286,7 +249,6 @@ impl Inner {
                 }
             }
             Effect::Dial { dial, address, broker, shard } => {
-                self.disks.on_disturbed();
                 self.dials.push(Dial { dial, address, broker, shard });
             }
             Effect::Verify { conn, peer, credential } => match &self.gate {
@@ -325,13 +287,6 @@ impl Inner {
         }
     }
 
-    /// Called when the timer fires. Wakes the shard if its deadline has passed.
-    pub fn on_timer(&mut self) {
-        if self.schedule.on_timer() {
-            self.deliver(Event::Woken);
-        }
-    }
-
     /// Returns the next disk order for a worker, or `None` after an abort.
     pub fn poll_disk_order(&mut self, cx: &Context<'_>) -> Poll<Option<(OpId, DiskOrder)>> {
         if self.life() == Life::Dead {
@@ -340,17 +295,6 @@ impl Inner {
         self.disks.poll_next(cx).map(|(op, order)| {
             self.counters.on_disk_order(&order);
             Some((op, order))
-        })
-    }
-
-    /// Wakes the connections that have an event, and the mailbox. Returns whether further events may be left.
-    pub fn wake_ready_connections(&mut self) -> bool {
-        self.readiness.take_events(|conn, input| {
-            if conn == MAILBOX {
-                self.mailbox.on_signal();
-            } else if let Some(connection) = self.connections.get(conn) {
-                connection.on_ready(input);
-            }
         })
     }
 
@@ -368,12 +312,11 @@ impl Inner {
         self.bucket = None;
         self.stop_accepting();
         self.preambles.wake_all();
-        self.mailbox.on_signal();
         self.dials.clear();
     }
 
-    /// Stops accepting connections. The sockets are shut down rather than closed, because the executor still has an accept
-    /// pending on each.
+    /// Stops accepting connections. The sockets are shut down rather than closed, because the task that accepts has a
+    /// duplicate of each.
     fn stop_accepting(&mut self) {
         for listener in self.listeners.drain(..) {
             if let Err(error) = SockRef::from(&listener).shutdown(Shutdown::Both) {
@@ -386,14 +329,7 @@ impl Inner {
     /// after the borrow has ended.
     pub fn take_resources(&mut self) -> impl Sized + use<> {
         let connections: Vec<Connection> = self.connections.drain().collect();
-        let schedule = std::mem::replace(&mut self.schedule, Schedule::new());
-        (
-            connections,
-            schedule,
-            std::mem::take(&mut self.dials),
-            self.disks.commit_ring.take(),
-            std::mem::take(&mut self.lifecycle.task),
-        )
+        (connections, std::mem::take(&mut self.dials), std::mem::take(&mut self.lifecycle.task))
     }
 }
 
@@ -407,71 +343,5 @@ fn cause_of(event: &Event) -> &'static str {
         Event::Turn => "turn",
         Event::Woken => "timer",
         _ => "other",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use corelog_base::io::disk::FileId;
-
-    use super::*;
-    use crate::config::FlushMethod;
-    use crate::disk::reclaim::Reclaimer;
-
-    struct IgnoresEvents;
-
-    impl Machine for IgnoresEvents {
-        fn step(&mut self, _: Now, _: Event, _: &mut DmaMemory, _: &mut Effects) {}
-
-        fn each_counter(&self, _: &mut dyn FnMut(&'static str, u64)) {}
-    }
-
-    /// Checks whether a shard without disk orders of its own becomes idle while `other_task` runs on its executor.
-    fn assert_idle(expected: bool, other_task: impl AsyncFnOnce(&Core) + Copy + 'static) {
-        crate::tests::on_io_uring(async || {
-            let disks =
-                Disks::new(Default::default(), FlushMethod::Fdatasync, Reclaimer::start(), None);
-            let core = Core::new(
-                Box::new(IgnoresEvents),
-                Rc::new(Readiness::new().unwrap()),
-                disks,
-                Mailbox::connect_all(1).unwrap().remove(0),
-                None,
-                std::sync::mpsc::channel().0,
-                Arc::default(),
-            );
-            let shared = Rc::clone(&core);
-            let task = corelog_runtime::spawn(async move { other_task(&shared).await });
-            let is_idle = core.run_until_idle(0).await;
-            task.cancel().await;
-            assert_eq!(is_idle, expected);
-        });
-    }
-
-    async fn make_steps(core: &Core, count: u32) {
-        for _ in 0..count {
-            core.deliver(Event::Turn);
-            yield_now().await;
-        }
-    }
-
-    #[test]
-    fn shard_is_idle_once_its_other_tasks_stop_stepping() {
-        assert_idle(true, async |core| make_steps(core, 2).await);
-        assert_idle(false, async |core| make_steps(core, 100).await);
-    }
-
-    #[test]
-    fn shard_is_busy_with_a_requested_turn_a_disk_order_or_unread_input() {
-        assert_idle(false, async |core| core.with(|inner| inner.schedule.request_turn()));
-        assert_idle(false, async |core| {
-            core.with(|inner| {
-                inner.disks.push(Default::default(), OpId(1), DiskOrder::Flush { file: FileId(1) })
-            });
-        });
-        assert_idle(false, async |core| {
-            let readiness = core.with(|inner| Rc::clone(&inner.readiness));
-            readiness.hold_unread(std::future::pending()).await;
-        });
     }
 }

@@ -29,7 +29,6 @@ pub async fn sample_loop(core: Rc<Core>) {
             counted.each(|name, value| counters.push((name, value)));
             core.deliver(Event::DriverCounted { counters });
         }
-        core.with(|inner| inner.schedule.set_next_sample(Instant::now() + INTERVAL));
         sleep(INTERVAL).await;
         let (sums, elapsed) = (read(), sampled_at.elapsed());
         let [busy, waited, wake_ups] = [0, 1, 2].map(|at| sums[at].saturating_sub(before[at]));

@@ -46,10 +46,10 @@ pub struct DriverCounters {
     pub disk_reads: u64,
     pub disk_zeroes: u64,
     pub disk_others: u64,
-    /// Writes and flushes that went through the commit ring.
-    pub commit_ring_orders: u64,
-    /// Requests that came after a flush, before the executor had parked.
-    pub request_wait_hits: u64,
+    /// Passes of the shard's loop.
+    pub loop_passes: u64,
+    /// Passes after which the shard had nothing left to do.
+    pub loop_waits: u64,
     pub sockets_handed_over: u64,
     pub preambles_refused: u64,
     /// Connections with TLS, accepted or dialed.
@@ -84,8 +84,8 @@ impl DriverCounters {
         visit("driver_disk_reads", self.disk_reads);
         visit("driver_disk_zeroes", self.disk_zeroes);
         visit("driver_disk_others", self.disk_others);
-        visit("driver_commit_ring_orders", self.commit_ring_orders);
-        visit("driver_request_wait_hits", self.request_wait_hits);
+        visit("driver_loop_passes", self.loop_passes);
+        visit("driver_loop_waits", self.loop_waits);
         visit("driver_sockets_handed_over", self.sockets_handed_over);
         visit("driver_preambles_refused", self.preambles_refused);
         visit("driver_tls_connections", self.tls_connections);

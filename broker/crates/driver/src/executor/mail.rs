@@ -7,13 +7,10 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
-use std::task::{Context, Poll};
 
 use corelog_protocol::ids::ShardId;
 use corelog_shard::message::ShardMessage;
 use rustix::event::{EventfdFlags, eventfd};
-
-use super::waiting::WaitingTask;
 
 /// A message to another shard.
 #[derive(Debug)]
@@ -32,7 +29,8 @@ pub struct Mailbox {
     incoming: mpsc::Receiver<(ShardId, Mail)>,
     /// One for each shard, this one included.
     recipients: Arc<[Recipient]>,
-    task: WaitingTask,
+    /// True from a signal until the mailbox is found empty.
+    may_have_mail: bool,
 }
 
 struct Recipient {
@@ -60,7 +58,7 @@ impl Mailbox {
             shard: ShardId(shard),
             incoming,
             recipients: Arc::clone(&recipients),
-            task: WaitingTask::default(),
+            may_have_mail: false,
         });
         Ok(mailboxes.collect())
     }
@@ -81,17 +79,25 @@ impl Mailbox {
     }
 
     pub fn on_signal(&mut self) {
-        self.task.wake();
+        self.may_have_mail = true;
     }
 
-    /// Ready with the next message and its sender.
-    pub fn poll_next(&mut self, cx: &Context<'_>) -> Poll<(ShardId, Mail)> {
+    pub fn may_have_mail(&self) -> bool {
+        self.may_have_mail
+    }
+
+    /// Returns the next message and its sender.
+    pub fn take_next(&mut self) -> Option<(ShardId, Mail)> {
+        if !self.may_have_mail {
+            return None;
+        }
         let next = self.incoming.try_recv().or_else(|_| {
             // A sender that has found the flag set gave no signal. The swap makes its message visible to the second look.
             self.own().is_signaled.swap(false, Ordering::SeqCst);
             self.incoming.try_recv()
         });
-        next.map_or_else(|_| self.task.wait(cx), Poll::Ready)
+        self.may_have_mail = next.is_ok();
+        next.ok()
     }
 
     fn own(&self) -> &Recipient {
@@ -101,20 +107,15 @@ impl Mailbox {
 
 #[cfg(test)]
 mod tests {
-    use std::task::Waker;
-
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
     use super::*;
-    use crate::net::readiness::Readiness;
 
     #[test]
     fn sleeping_shard_gets_all_messages_of_two_senders_in_order() {
         const COUNT: usize = 20_000;
         let mut senders = Mailbox::connect_all(3).unwrap();
         let mut recipient = senders.pop().unwrap();
-        let readiness = Readiness::new().unwrap();
-        readiness.watch_mailbox(recipient.signal()).unwrap();
         for sender in senders {
             let numbered = |bytes| Mail::Message(Box::new(ShardMessage::ReplyTaken { bytes }));
             std::thread::spawn(move || {
@@ -125,13 +126,13 @@ mod tests {
         let mut received = [0; 2];
         while received != [COUNT; 2] {
             let patience = Timespec { tv_sec: 60, tv_nsec: 0 };
-            let ready = poll(&mut [PollFd::new(&readiness, PollFlags::IN)], Some(&patience));
+            let ready =
+                poll(&mut [PollFd::new(&recipient.signal(), PollFlags::IN)], Some(&patience));
             assert_eq!(ready, Ok(1), "a signal was lost");
-            readiness.take_events(|_, _| {});
+            rustix::io::read(recipient.signal(), &mut [0; 8]).unwrap();
+            recipient.on_signal();
 
-            while let Poll::Ready((from, Mail::Message(message))) =
-                recipient.poll_next(&Context::from_waker(Waker::noop()))
-            {
+            while let Some((from, Mail::Message(message))) = recipient.take_next() {
                 let next = &mut received[usize::from(from.0)];
                 assert!(matches!(*message, ShardMessage::ReplyTaken { bytes } if bytes == *next));
                 *next += 1;

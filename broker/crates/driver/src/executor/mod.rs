@@ -1,6 +1,6 @@
 //! The thread of one shard: the loop around `Shard::step`, and its memory, clock and messages.
 //!
-//! Start reading at `core`, which has the loop. `tasks` feed it with events.
+//! Start reading at `event_loop`. `core` has the state, and applies the effects of each step. `tasks` starts and ends it all.
 
 pub(crate) mod bucket;
 pub(crate) mod clock;
@@ -8,6 +8,7 @@ pub(crate) mod command;
 pub(crate) mod core;
 pub(crate) mod core_sampler;
 pub(crate) mod counters;
+mod event_loop;
 pub mod helper;
 pub(crate) mod io_backend;
 pub(crate) mod machine;

@@ -1,19 +1,17 @@
 //! The executor thread of one shard, as seen from the thread that owns the broker.
 
 use std::io;
-use std::rc::Rc;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use corelog_runtime::{Executor, ExecutorConfig, IoBackend, ReadableWatch};
+use corelog_runtime::{Executor, ExecutorConfig, IoBackend};
 
 use super::command::{ShardHandle, ShardReport};
 use super::tasks::{
     Setup, {self},
 };
 use crate::config::Config;
-use crate::net::readiness::Readiness;
 use crate::process::periodic_thread::wait_finished;
 
 /// A thread whose executor has all that it needs from the kernel, and waits for its shard. It ends if this is dropped.
@@ -66,14 +64,12 @@ impl IdleExecutor {
             // Declared first, so that it reports after the executor is gone.
             let mut end_reporter = None;
             let run = async {
-                let watch = ReadableWatch::new(Rc::new(Readiness::new()?))?;
                 _ = result_sender.send(Ok(()));
                 // Blocks the executor, which has no other task yet.
                 if let Ok(setup) = setups.recv() {
                     end_reporter = Some(EndReporter { shard, reports: setup.reports.clone() });
-                    tasks::run(setup, watch).await;
+                    tasks::run(setup).await;
                 }
-                Ok(())
             };
             let executor = Executor::new(backend, executor_config);
             if let Err(error) = executor.and_then(|executor| executor.run(run)) {

@@ -7,8 +7,11 @@ use corelog_base::io::time::{Monotonic, Nanos};
 
 use super::counters::DriverCounters;
 
-/// A step begins with a new reading if the last one is older. A result is too high by at most this much.
-const READING_AGE_MAX: Nanos = Nanos(500_000);
+/// A step begins with a new reading if the thread may have worked this long since the last one. A result is too high
+/// by about this much at most.
+const UNREAD_WORK_MAX: Nanos = Nanos::from_millis(1);
+/// Allowance for the system calls between two steps.
+const WORK_BETWEEN_STEPS: Nanos = Nanos(20_000);
 /// The counter of the longest step covers the current period, and the one before it.
 const PERIOD: Nanos = Nanos::from_secs(30);
 const LONG_STEP: Nanos = Nanos::from_millis(5);
@@ -16,7 +19,8 @@ const LONG_STEP: Nanos = Nanos::from_millis(5);
 #[derive(Debug, Default)]
 pub struct StepTimer {
     began_at: Monotonic,
-    read_at: Monotonic,
+    /// Work that may still pass before the next reading, in nanoseconds.
+    until_reading_ns: u64,
     read_cpu_ns: u64,
     period_end: Monotonic,
     longest_in_period: Nanos,
@@ -26,8 +30,8 @@ impl StepTimer {
     #[inline]
     pub fn begin(&mut self, now: Monotonic, cpu_time_ns: impl FnOnce() -> u64) {
         self.began_at = now;
-        if now - self.read_at > READING_AGE_MAX {
-            self.read_at = now;
+        if self.until_reading_ns == 0 {
+            self.until_reading_ns = UNREAD_WORK_MAX.0;
             self.read_cpu_ns = cpu_time_ns();
         }
     }
@@ -47,6 +51,8 @@ impl StepTimer {
         }
 
         let elapsed = now - self.began_at;
+        self.until_reading_ns =
+            self.until_reading_ns.saturating_sub(elapsed.0 + WORK_BETWEEN_STEPS.0);
         if elapsed <= self.longest_in_period.min(LONG_STEP) {
             return;
         }

@@ -2,58 +2,41 @@
 //! thread that started the broker.
 
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
-use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use corelog_runtime::{
-    IoBackend, ReadableWatch, Socket, backend, sleep, spawn, yield_now, yield_to_io,
-};
+use corelog_runtime::{Socket, sleep, spawn, yield_if_due};
 use corelog_shard::event::Event;
 
 use super::bucket::BucketHandle;
-use super::command::{Command, CommandReceiver, ShardReport};
-use super::core::{Core, Inner, Life};
+use super::command::{Command, CommandQueue, CommandReceiver, ShardReport};
+use super::core::{Core, Life};
 use super::core_sampler::sample_loop;
 use super::counters::ShardCounters;
+use super::event_loop;
 use super::helper::Helper;
 use super::machine::Machine;
-use super::mail::{Mail, Mailbox};
+use super::mail::Mailbox;
 use crate::config::FlushMethod;
-use crate::disk::commit_ring::CommitRing;
 use crate::disk::directories::Directories;
 use crate::disk::orders::Disks;
 use crate::disk::reclaim::Reclaimer;
 use crate::disk::workers;
-use crate::net::accept::{
-    AcceptConfig, Protocol, {self},
-};
+use crate::net::accept::{self, AcceptConfig};
 use crate::net::dial::dial_loop;
 use crate::net::further_ports::ListenerNames;
 use crate::net::gate::GateHandle;
-use crate::net::readiness::{
-    Readiness, {self},
-};
+use crate::net::readiness;
 use crate::net::serve::{close_distrusted, close_stalled_loop};
 use crate::process::audit::AuditLog;
-
-/// After a turn of this length, sockets and timers are served before the next. Such a turn has used up a slice.
-const LONG_TURN: Duration = Duration::from_micros(200);
 
 /// Interval of a shard's heartbeats to the watchdog.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A buffer that was idle for this long may be freed.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Turns in a row, after which the executor processes I/O completions.
-const TURNS_IN_A_ROW: u32 = 4;
-
-/// Messages of other shards in a row, after which the executor processes I/O completions.
-const MAIL_IN_A_ROW: u32 = 1024;
 
 /// What an executor needs to start.
 pub struct Setup {
@@ -62,10 +45,6 @@ pub struct Setup {
     pub machine: Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
     pub directories: Directories,
     pub flush: FlushMethod,
-    /// Longest wait on the commit ring. Zero: the shard has none.
-    pub disk_wait: Duration,
-    /// The executor spins before it parks, so the shard must not sleep between requests.
-    pub spins: bool,
     /// Started outside the executor, whose core its thread would inherit.
     pub reclaimer: Reclaimer,
     pub helper: Helper,
@@ -82,7 +61,7 @@ pub struct Setup {
 }
 
 /// Runs one shard until it receives [`Command::Exit`].
-pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
+pub async fn run(setup: Setup) {
     let Setup { shard, machine, directories, accept_config, mailbox, command_receiver, .. } = setup;
     for (_, directory) in directories.iter() {
         if let Err(error) = workers::probe(directory).await {
@@ -93,9 +72,8 @@ pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
         }
     }
 
-    let watched = watch.source().watch_mailbox(mailbox.signal());
-    let mut wake_socket = match watched
-        .and_then(|()| Socket::new(command_receiver.wake_socket.into()))
+    let watched = readiness::watch_mailbox(mailbox.signal());
+    let wake_socket = match watched.and_then(|()| Socket::new(command_receiver.wake_socket.into()))
     {
         Ok(socket) => socket,
         Err(error) => {
@@ -105,64 +83,56 @@ pub async fn run(setup: Setup, watch: ReadableWatch<Rc<Readiness>>) {
         }
     };
 
-    let readiness = Rc::clone(watch.source());
-    let commit_ring = (backend() == IoBackend::IoUring && !setup.disk_wait.is_zero())
-        .then(|| CommitRing::new(Rc::clone(&readiness), setup.disk_wait));
-    let commit_ring = commit_ring.transpose().unwrap_or_else(|error| {
-        tracing::warn!(shard, %error, "cannot create the commit ring: single durable records take longer");
-        None
-    });
-    let disks = Disks::new(directories, setup.flush, setup.reclaimer, commit_ring);
-    let core = Core::new(
-        machine(),
-        readiness,
-        disks,
-        mailbox,
-        setup.gate,
-        setup.helper.tasks,
-        setup.audit,
-    );
+    let disks = Disks::new(directories, setup.flush, setup.reclaimer);
+    let core = Core::new(machine(), disks, mailbox, setup.gate, setup.helper.tasks, setup.audit);
     core.with(|inner| {
         inner.listener_names = setup.listener_names;
         inner.bucket = Some(setup.bucket);
     });
 
     workers::spawn_workers(&core);
-    let poll_task = spawn(readiness::poll_loop(Rc::clone(&core), watch));
     let mut tasks = vec![
-        spawn(turn_loop(Rc::clone(&core))),
-        spawn(timer_loop(Rc::clone(&core))),
-        spawn(mail_loop(Rc::clone(&core))),
         spawn(dial_loop(Rc::clone(&core))),
         spawn(shrink_pool_loop(Rc::clone(&core))),
         spawn(heartbeat_loop(setup.heartbeats)),
         spawn(report_loop(Rc::clone(&core), shard, setup.reports)),
     ];
-    if !setup.spins && core.with(|inner| inner.disks.commit_ring.is_some()) {
-        tasks.push(spawn(workers::idle_loop(Rc::clone(&core))));
-    }
     if core.with(|inner| inner.gate.is_some()) {
         tasks.push(spawn(close_stalled_loop(Rc::clone(&core))));
     }
     core.deliver(Event::Start);
     tasks.push(spawn(sample_loop(Rc::clone(&core))));
 
-    let mut open = true;
-    while open {
-        open = wake_socket.read(&mut [0; 64]).await.is_ok_and(|count| count > 0);
-        while let Some(command) = command_receiver.commands.pop() {
-            open &= !matches!(command, Command::Exit);
-            execute(&core, command, accept_config);
-        }
-    }
-    poll_task.cancel().await;
-    end(&core).await;
+    spawn(command_loop(Rc::clone(&core), wake_socket, command_receiver.commands, accept_config));
+    spawn(event_loop::run(Rc::clone(&core))).await;
 
+    drop(core.with(|inner| inner.take_resources()));
+    workers::close_all(&core).await;
     // glommio never drops a task that sleeps when its executor ends. That would leak the shard's memory and descriptors.
     for task in tasks {
         task.cancel().await;
     }
     _ = setup.helper.thread.join();
+}
+
+/// Executes commands until [`Command::Exit`], and then ends the shard. Its queued disk orders are dropped, and the
+/// results of started ones are not reported.
+async fn command_loop(
+    core: Rc<Core>,
+    mut wake_socket: Socket,
+    commands: CommandQueue,
+    accept_config: AcceptConfig,
+) {
+    let mut is_open = true;
+    while is_open {
+        is_open = wake_socket.read(&mut [0; 64]).await.is_ok_and(|count| count > 0);
+        while let Some(command) = commands.pop() {
+            yield_if_due().await;
+            is_open &= !matches!(command, Command::Exit);
+            execute(&core, command, accept_config);
+        }
+    }
+    core.with(|inner| inner.mark_dead());
 }
 
 fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
@@ -209,9 +179,9 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         Command::SyncMeasured(out_of_sync) => core.deliver(Event::SyncMeasured { out_of_sync }),
         Command::HealthEvaluated(reply) => core.deliver(Event::HealthEvaluated { reply }),
         Command::Admit { stream, protocol, peer, transport } => {
-            core.open(stream, protocol, peer, transport)
+            core.with(|inner| inner.open(stream, protocol, peer, transport))
         }
-        Command::Dialed(dial, stream) => core.on_dialed(dial, stream),
+        Command::Dialed(dial, stream) => core.with(|inner| inner.on_dialed(dial, stream)),
         Command::Verified(conn, verdict) => core.deliver(Event::Verified { conn, verdict }),
         Command::Offloaded { has_panicked } => {
             assert!(!has_panicked, "a task of the helper thread has panicked");
@@ -227,22 +197,6 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
     }
 }
 
-/// Ends the shard. Waits until the kernel no longer uses its memory and files, and releases everything. Queued disk
-/// orders are dropped; the results of started ones are not reported.
-async fn end(core: &Rc<Core>) {
-    core.with(|inner| inner.mark_dead());
-    while core.with(|inner| inner.disks.in_flight()) > 0 {
-        sleep(Duration::from_micros(200)).await;
-    }
-    let left = core.with(|inner| inner.take_resources());
-    drop(left);
-    workers::close_all(core).await;
-    // The tasks see `Life::Dead`, and end.
-    for _ in 0..4 {
-        yield_to_io().await;
-    }
-}
-
 fn counters(core: &Core, shard: usize) -> ShardCounters {
     let mut values = Vec::new();
     core.with(|inner| {
@@ -251,62 +205,11 @@ fn counters(core: &Core, shard: usize) -> ShardCounters {
     ShardCounters { shard: shard as u16, values }
 }
 
-/// Delivers `Event::Turn` when the shard has requested it. The task is queued behind all ready tasks, so that one turn
-/// handles what all of them have brought.
-async fn turn_loop(core: Rc<Core>) {
-    let mut in_a_row = 0;
-    loop {
-        poll_fn(|cx| core.with(|inner| inner.schedule.poll_turn(cx))).await;
-        let started = Instant::now();
-        core.deliver(Event::Turn);
-        if core.life() == Life::Dead {
-            return;
-        }
-        if !core.with(|inner| inner.schedule.is_turn_requested()) {
-            in_a_row = 0;
-            continue;
-        }
-        in_a_row += 1;
-        if in_a_row % TURNS_IN_A_ROW == 0 || started.elapsed() > LONG_TURN {
-            yield_to_io().await;
-        } else {
-            yield_now().await;
-        }
-    }
-}
-
 /// Lets the pool of buffers give back the memory of past bursts.
 async fn shrink_pool_loop(core: Rc<Core>) {
     loop {
         sleep(SHRINK_INTERVAL).await;
         core.with(|inner| inner.memory.free_unused());
-    }
-}
-
-/// Delivers `Event::Woken` at the shard's deadline.
-async fn timer_loop(core: Rc<Core>) {
-    let poll_deadline = |cx: &mut Context<'_>| core.with(|inner| inner.schedule.poll_deadline(cx));
-    let until = |at| core.with(|inner| inner.schedule.until(at));
-    let mut at = poll_fn(poll_deadline).await;
-    loop {
-        let mut timer = sleep(until(at));
-        let earlier = poll_fn(|cx| match poll_deadline(cx) {
-            Poll::Ready(at) => Poll::Ready(Some(at)),
-            Poll::Pending => Pin::new(&mut timer).poll(cx).map(|_| None),
-        })
-        .await;
-        at = match earlier {
-            Some(at) => at,
-            None => {
-                core.with(Inner::on_timer);
-                let at = poll_fn(poll_deadline).await;
-                if until(at).is_zero() {
-                    // A shard whose deadline has always passed already must not starve the other tasks.
-                    yield_to_io().await;
-                }
-                at
-            }
-        };
     }
 }
 
@@ -332,34 +235,6 @@ async fn report_loop(core: Rc<Core>, shard: usize, reports: mpsc::Sender<(usize,
             }
             Life::Stopped => _ = reports.send((shard, ShardReport::Stopped)),
             Life::Recovering | Life::Dead => return,
-        }
-    }
-}
-
-/// Delivers the messages of other shards.
-async fn mail_loop(core: Rc<Core>) {
-    let readiness = core.with(|inner| Rc::clone(&inner.readiness));
-    let mut in_a_row = 0;
-    loop {
-        let next = poll_fn(|cx| {
-            if core.life() == Life::Dead {
-                return Poll::Ready(None);
-            }
-            let next = core.with(|inner| inner.mailbox.poll_next(cx));
-            in_a_row = if next.is_ready() { in_a_row + 1 } else { 0 };
-            next.map(Some)
-        });
-        let Some((from, mail)) = next.await else { return };
-
-        match mail {
-            Mail::Socket { descriptor, peer } => {
-                core.open_plain(descriptor, Protocol::Native, peer)
-            }
-            Mail::Message(message) => core.deliver(Event::FromShard { from, message }),
-        }
-        if in_a_row == MAIL_IN_A_ROW {
-            in_a_row = 0;
-            readiness.hold_unread(yield_to_io()).await;
         }
     }
 }

@@ -12,7 +12,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use corelog_protocol::preamble::{PREAMBLE_BYTES, PREAMBLE_MAGIC, Preamble, PreambleError};
-use corelog_runtime::{Listener, SHORTAGE_PAUSE, Socket, sleep, spawn, yield_now, yield_to_io};
+use corelog_runtime::{SHORTAGE_PAUSE, Socket, sleep, spawn, yield_if_due};
 use socket2::{SockRef, TcpKeepalive};
 
 use super::gate::{Arrival, GateHandle};
@@ -21,10 +21,6 @@ use crate::config::Config;
 use crate::executor::clock;
 use crate::executor::core::{Core, Inner, Life};
 use crate::executor::mail::Mail;
-
-/// Connections accepted in a row. An accept does not yield while more connections are pending, so other tasks
-/// get their turn after this many.
-const ACCEPTS_AT_ONCE: u32 = 16;
 
 /// TCP keepalive: the kernel probes a connection that has been idle for this long. A host that lost power sends no FIN,
 /// and its connections would otherwise count against its address forever.
@@ -77,8 +73,8 @@ pub async fn accept_loop(
     protocol: Protocol,
     config: AcceptConfig,
 ) {
-    let watched = loop {
-        match listener.try_clone().and_then(Listener::new) {
+    let mut watched = loop {
+        match listener.try_clone().and_then(|duplicate| Socket::new(duplicate.into())) {
             Ok(watched) => break watched,
             Err(error) => pause_after(&core, &error).await,
         }
@@ -87,15 +83,9 @@ pub async fn accept_loop(
 
     let gate = core.with(|inner| inner.gate.clone());
     let mut accepted: u64 = 0;
-    let mut at_once = 0;
     loop {
-        at_once += 1;
-        if at_once == ACCEPTS_AT_ONCE {
-            at_once = 0;
-            yield_to_io().await;
-        }
         let result = watched.accept().await;
-        core.with(|inner| inner.disks.on_disturbed());
+        yield_if_due().await;
         if core.life() != Life::Ready {
             return;
         }
@@ -117,7 +107,7 @@ pub async fn accept_loop(
                 if protocol == Protocol::Kafka {
                     // The shard applies its limits on connections at once.
                     match take_socket(&stream) {
-                        Ok(socket) => core.open_plain(socket, protocol, peer),
+                        Ok(socket) => core.with(|inner| inner.open_plain(socket, protocol, peer)),
                         Err(reason) => refuse(&core, peer, &reason),
                     }
                     continue;
@@ -149,8 +139,6 @@ pub async fn accept_loop(
                         Err(PreambleFailure::Refused(reason)) => refuse(&core, peer, &reason),
                     }
                 });
-                // The connection counts against `preambles_max` from its task's first poll.
-                yield_now().await;
             }
             Err(error) => pause_after(&core, &error).await,
         }
@@ -173,17 +161,11 @@ async fn pass_to_gate(gate: &GateHandle, mut arrival: Arrival) {
     }
 }
 
-fn route(
-    core: &Rc<Core>,
-    preamble: Preamble,
-    socket: OwnedFd,
-    peer: SocketAddr,
-    config: AcceptConfig,
-) {
+fn route(core: &Core, preamble: Preamble, socket: OwnedFd, peer: SocketAddr, config: AcceptConfig) {
     let wanted = usize::from(preamble.shard.0);
     // A client may name any shard, or a shard number from a time when the broker had more shards: both are served here.
     if wanted == config.shard || wanted >= config.shards {
-        return core.open_plain(socket, Protocol::Native, peer);
+        return core.with(|inner| inner.open_plain(socket, Protocol::Native, peer));
     }
     core.with(|inner| {
         inner.counters.sockets_handed_over += 1;
@@ -257,7 +239,7 @@ async fn read_preamble(
     Ok((preamble, take_socket(&stream)?))
 }
 
-/// Sets the options of an accepted connection. Returns a duplicate with close-on-exec set, which the accepted socket may lack.
+/// Sets the options of an accepted connection. Returns a duplicate, for which no task waits.
 fn take_socket(stream: &Socket) -> Result<OwnedFd, String> {
     let socket = stream.as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
     let keepalive = TcpKeepalive::new().with_time(IDLE_TIME_MAX).with_interval(PROBE_INTERVAL);

@@ -5,6 +5,7 @@ use std::io::{
     IoSlice, Write, {self},
 };
 use std::os::fd::OwnedFd;
+use std::rc::Rc;
 
 use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::{Memory, Piece};
@@ -12,10 +13,12 @@ use rustix::net::{RecvFlags, recv};
 
 use super::tls::{CIPHERTEXT_BYTES, SocketWriter, Tls};
 use crate::executor::memory::DmaMemory;
-use crate::executor::waiting::WaitingTask;
 
 /// Pieces in one system call. A step produces few replies; Linux accepts up to 1,024 pieces.
 const PIECES_PER_SEND: usize = 64;
+
+/// Bytes that a connection receives or sends at once: about 0.1 ms of copying. Then other work has its turn.
+pub const TRANSFER_BYTES_MAX: usize = 256 << 10;
 
 /// Connections in the lingering close at the same time. They count towards no other limit.
 const LINGERING_MAX: usize = 256;
@@ -66,7 +69,7 @@ impl Input {
 pub enum Received {
     /// So many bytes are in the target. 0: the bytes from the socket have completed no TLS record with data.
     Bytes(usize),
-    /// The connection has no input. Its next input wakes the task.
+    /// The connection has no input. Its next input causes an event.
     Nothing,
     /// The peer has closed the connection, or it is broken.
     Ended,
@@ -97,7 +100,9 @@ struct Outgoing {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Flushed {
     Empty,
-    /// The socket's send buffer is full. Room in it wakes the connection's task.
+    /// The socket has taken a part of the queue, and may take more at once.
+    Partly,
+    /// The socket's send buffer is full. Room in it causes an event.
     Blocked,
     /// The connection is broken.
     Broken,
@@ -105,13 +110,12 @@ pub enum Flushed {
 
 #[derive(Debug)]
 pub struct Connection {
-    /// Not a socket of the executor: glommio would keep a poll armed, and the kernel scans all polls whenever a timer is canceled.
     pub socket: OwnedFd,
     pub reading: Reading,
     input: Input,
     pub closing: Closing,
-    /// The task of this connection.
-    pub task: WaitingTask,
+    /// The connection waits in one of the queues of [`Priority`].
+    is_ready: bool,
     queue: VecDeque<Outgoing>,
     tls: Option<Box<Tls>>,
     /// Sends that are encrypted in full, but whose ciphertext the kernel has not taken yet.
@@ -134,7 +138,7 @@ impl Connection {
             reading: Reading::Paused,
             input: Input::Available,
             closing: Closing::No,
-            task: WaitingTask::default(),
+            is_ready: false,
             queue: VecDeque::new(),
             tls,
             encrypted_sends: 0,
@@ -142,30 +146,8 @@ impl Connection {
         }
     }
 
-    /// Sets where the next bytes go. `None`: into the buffer that all connections share.
-    pub fn receive(&mut self, target: Option<Piece>) {
-        if self.closing != Closing::No {
-            return;
-        }
-        let was_paused = self.reading == Reading::Paused;
-        self.reading = match target {
-            None => Reading::Shared,
-            Some(piece) => {
-                assert!(piece.len > 0, "nothing can be received into nothing");
-                Reading::Target(piece)
-            }
-        };
-        if was_paused {
-            self.task.wake();
-        }
-    }
-
-    /// The socket has new input, or room to send if `input` is `None`.
-    pub fn on_ready(&mut self, input: Option<Input>) {
-        self.input = input.unwrap_or(self.input);
-        if self.has_queue() || input.is_some() && self.reading != Reading::Paused {
-            self.task.wake();
-        }
+    pub fn on_input(&mut self, input: Input) {
+        self.input = input;
     }
 
     pub fn tls_session(&self) -> Option<&rustls::Connection> {
@@ -202,16 +184,6 @@ impl Connection {
         }
     }
 
-    /// Stops reading, and lets the task close the connection.
-    pub fn close(&mut self, closing: Closing) {
-        // A connection that must close at once never waits for its sends again.
-        if self.closing != Closing::Now {
-            self.closing = closing;
-        }
-        self.reading = Reading::Paused;
-        self.task.wake();
-    }
-
     /// If the kernel refuses this, the connection ends in the ordinary way.
     pub fn reset_on_close(&self) {
         _ = socket2::SockRef::from(&self.socket).set_linger(Some(std::time::Duration::ZERO));
@@ -229,7 +201,7 @@ impl Connection {
         !self.queue.is_empty() || self.tls.as_ref().is_some_and(|tls| tls.has_unsent())
     }
 
-    /// Sends as much as the kernel accepts without blocking. Adds the completed sends to `sent`.
+    /// Sends up to [`TRANSFER_BYTES_MAX`] without blocking. Adds the completed sends to `sent`.
     pub fn flush(&mut self, memory: &mut DmaMemory, sent: &mut u32, calls: &mut u64) -> Flushed {
         let result = match self.tls {
             Some(_) => self.flush_encrypted(memory, sent, calls),
@@ -237,6 +209,7 @@ impl Connection {
         };
         self.count_buffers(memory);
         match result {
+            Ok(()) if self.has_queue() => Flushed::Partly,
             Ok(()) => Flushed::Empty,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Flushed::Blocked,
             Err(_) => Flushed::Broken,
@@ -249,12 +222,14 @@ impl Connection {
         sent: &mut u32,
         calls: &mut u64,
     ) -> io::Result<()> {
-        while !self.queue.is_empty() {
+        let mut bytes_left = TRANSFER_BYTES_MAX;
+        while !self.queue.is_empty() && bytes_left > 0 {
             let mut slices = [IoSlice::new(&[]); PIECES_PER_SEND];
-            let slices = first_pieces(&self.queue, memory, &mut slices);
+            let slices = first_pieces(&self.queue, memory, bytes_left, &mut slices);
             let total: usize = slices.iter().map(|slice| slice.len()).sum();
             *calls += 1;
             let taken = SocketWriter::new(&self.socket).write_vectored(slices)?;
+            bytes_left -= taken;
             *sent += advance(&mut self.queue, taken, memory);
             if taken < total {
                 return Err(io::ErrorKind::WouldBlock.into());
@@ -271,14 +246,16 @@ impl Connection {
         calls: &mut u64,
     ) -> io::Result<()> {
         let Some(tls) = &mut self.tls else { return Ok(()) };
+        let mut bytes_left = TRANSFER_BYTES_MAX;
         loop {
             tls.send(&self.socket, calls)?;
             *sent += std::mem::take(&mut self.encrypted_sends);
-            if self.queue.is_empty() {
+            if self.queue.is_empty() || bytes_left == 0 {
                 return Ok(());
             }
             let mut slices = [IoSlice::new(&[]); PIECES_PER_SEND];
-            let taken = tls.encrypt(first_pieces(&self.queue, memory, &mut slices))?;
+            let taken = tls.encrypt(first_pieces(&self.queue, memory, bytes_left, &mut slices))?;
+            bytes_left -= taken;
             self.encrypted_sends = advance(&mut self.queue, taken, memory);
         }
     }
@@ -297,17 +274,26 @@ impl Connection {
     }
 }
 
-/// Fills `slices` with the first pieces of the queue. Returns the filled part.
+/// Fills `slices` with the first pieces of the queue, up to `bytes_left`. Returns the filled part.
 #[inline]
 fn first_pieces<'a, 'm>(
     queue: &VecDeque<Outgoing>,
     memory: &'m DmaMemory,
+    mut bytes_left: usize,
     slices: &'a mut [IoSlice<'m>; PIECES_PER_SEND],
 ) -> &'a [IoSlice<'m>] {
+    let mut count = 0;
     for (slice, outgoing) in slices.iter_mut().zip(queue) {
-        *slice = IoSlice::new(memory.piece(outgoing.piece));
+        let bytes = memory.piece(outgoing.piece);
+        let len = bytes.len().min(bytes_left);
+        *slice = IoSlice::new(&bytes[..len]);
+        count += 1;
+        bytes_left -= len;
+        if bytes_left == 0 {
+            break;
+        }
     }
-    &slices[..queue.len().min(PIECES_PER_SEND)]
+    &slices[..count]
 }
 
 /// Removes `taken` bytes from the head of the queue. Returns the number of sends that end in them.
@@ -330,13 +316,24 @@ fn advance(queue: &mut VecDeque<Outgoing>, mut taken: usize, memory: &mut DmaMem
     sends
 }
 
+/// The two queues of connections that have work for the loop. A small request so never waits behind many large transfers.
+#[derive(Clone, Copy, Debug)]
+pub enum Priority {
+    /// New input has arrived.
+    New,
+    /// Input or output was left over, or the connection must close.
+    Backlog,
+}
+
 /// The connections by index. An index is reused with a new generation.
 #[derive(Debug, Default)]
 pub struct Connections {
     entries: Vec<Entry>,
     free: Vec<u32>,
-    /// Connections that the shard has closed and whose last reply may still be on its way.
-    lingering: usize,
+    /// One queue for each [`Priority`].
+    ready: [VecDeque<Conn>; 2],
+    /// Has one further reference for each closed connection whose last reply may still be on its way.
+    lingering: Rc<()>,
 }
 
 #[derive(Debug)]
@@ -370,6 +367,73 @@ impl Connections {
         entry.connection.as_mut()
     }
 
+    /// Sets where the next bytes go. `None`: into the buffer that all connections share.
+    pub fn receive(&mut self, conn: Conn, target: Option<Piece>) {
+        let Some(connection) = self.get(conn) else { return };
+        if connection.closing != Closing::No {
+            return;
+        }
+        assert!(target.is_none_or(|piece| piece.len > 0), "nothing can be received into nothing");
+        connection.reading = target.map_or(Reading::Shared, Reading::Target);
+        self.resume_reading(conn);
+    }
+
+    /// Queues the connection if it may read input that no further event announces.
+    pub fn resume_reading(&mut self, conn: Conn) {
+        let Some(connection) = self.get(conn) else { return };
+        if connection.reading != Reading::Paused && connection.has_input() {
+            self.push_ready(conn, Priority::Backlog);
+        }
+    }
+
+    /// The socket has new input, or room to send if `input` is `None`.
+    pub fn on_ready(&mut self, conn: Conn, input: Option<Input>) {
+        let Some(connection) = self.get(conn) else { return };
+        if let Some(input) = input {
+            connection.on_input(input);
+        }
+        match connection.reading {
+            Reading::Shared if input.is_some() => self.push_ready(conn, Priority::New),
+            // The bytes continue a large request.
+            Reading::Target(_) if input.is_some() => self.push_ready(conn, Priority::Backlog),
+            _ if connection.has_queue() => self.push_ready(conn, Priority::Backlog),
+            _ => {}
+        }
+    }
+
+    /// Stops reading, and lets the loop close the connection.
+    pub fn close(&mut self, conn: Conn, closing: Closing) {
+        let Some(connection) = self.get(conn) else { return };
+        // A connection that must close at once never waits for its sends again.
+        if connection.closing != Closing::Now {
+            connection.closing = closing;
+        }
+        connection.reading = Reading::Paused;
+        self.push_ready(conn, Priority::Backlog);
+    }
+
+    /// Queues a connection for the loop. One that is queued already keeps its place.
+    pub fn push_ready(&mut self, conn: Conn, priority: Priority) {
+        if let Some(connection) = self.get(conn)
+            && !std::mem::replace(&mut connection.is_ready, true)
+        {
+            self.ready[priority as usize].push_back(conn);
+        }
+    }
+
+    /// Takes the connection that has waited longest. It may have been removed meanwhile.
+    pub fn take_ready(&mut self, priority: Priority) -> Option<Conn> {
+        let conn = self.ready[priority as usize].pop_front()?;
+        if let Some(connection) = self.get(conn) {
+            connection.is_ready = false;
+        }
+        Some(conn)
+    }
+
+    pub fn has_ready(&self) -> bool {
+        self.ready.iter().any(|queue| !queue.is_empty())
+    }
+
     pub fn remove(&mut self, conn: Conn) -> Option<Connection> {
         let entry = self.entries.get_mut(conn.index as usize)?;
         if entry.generation != conn.generation {
@@ -396,27 +460,24 @@ impl Connections {
     /// Closes the connections in which more than `stalls_max` calls have found the same incomplete TLS record. Time in
     /// which the shard does not read is not counted. Returns the number of closed connections.
     pub fn close_stalled(&mut self, stalls_max: u32) -> u64 {
-        let mut closed = 0;
-        for connection in self.entries.iter_mut().filter_map(|entry| entry.connection.as_mut()) {
-            if connection.reading != Reading::Paused
+        let mut stalled = Vec::new();
+        for (index, entry) in (0..).zip(&mut self.entries) {
+            if let Some(connection) = &mut entry.connection
+                && connection.reading != Reading::Paused
                 && connection.tls.as_mut().is_some_and(|tls| tls.count_stall() > stalls_max)
             {
-                connection.close(Closing::Now);
-                closed += 1;
+                stalled.push(Conn { index, generation: entry.generation });
             }
         }
-        closed
+        for conn in &stalled {
+            self.close(*conn, Closing::Now);
+        }
+        stalled.len() as u64
     }
 
-    /// Counts a connection that starts to linger. Returns false above `LINGERING_MAX`.
-    pub fn begin_lingering(&mut self) -> bool {
-        let is_allowed = self.lingering < LINGERING_MAX;
-        self.lingering += usize::from(is_allowed);
-        is_allowed
-    }
-
-    pub fn end_lingering(&mut self) {
-        self.lingering -= 1;
+    /// Counts a connection as lingering until the result is dropped. Returns `None` above `LINGERING_MAX`.
+    pub fn begin_lingering(&self) -> Option<Rc<()>> {
+        (Rc::strong_count(&self.lingering) <= LINGERING_MAX).then(|| Rc::clone(&self.lingering))
     }
 
     pub fn drain(&mut self) -> impl Iterator<Item = Connection> {

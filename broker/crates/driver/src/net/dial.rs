@@ -57,7 +57,7 @@ async fn attempt(core: Rc<Core>, dial: Dial) {
             return core.deliver(Event::DialRefused { dial: dial.dial });
         }
     }
-    core.on_dialed(dial.dial, result.ok());
+    core.with(|inner| inner.on_dialed(dial.dial, result.ok()));
 }
 
 async fn connect(dial: Dial) -> io::Result<OwnedFd> {

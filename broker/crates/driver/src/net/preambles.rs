@@ -7,6 +7,7 @@ use std::task::Waker;
 /// The pending preambles of one shard.
 #[derive(Debug, Default)]
 pub struct PendingPreambles {
+    count: usize,
     by_address: BTreeMap<IpAddr, u32>,
     /// Wakers of the tasks that read a preamble, by the number of their connection.
     tasks: BTreeMap<u64, Waker>,
@@ -15,12 +16,13 @@ pub struct PendingPreambles {
 impl PendingPreambles {
     /// Counts a new connection. Returns false if it exceeds a limit.
     pub fn register(&mut self, address: IpAddr, per_address_max: u32, max: usize) -> bool {
-        if self.tasks.len() >= max {
+        if self.count >= max {
             return false;
         }
         let count = self.by_address.entry(address).or_default();
         let is_allowed = *count < per_address_max;
         *count += u32::from(is_allowed);
+        self.count += usize::from(is_allowed);
         is_allowed
     }
 
@@ -31,6 +33,7 @@ impl PendingPreambles {
 
     /// Called when the preamble has arrived, or the connection has ended.
     pub fn unregister(&mut self, connection: u64, address: IpAddr) {
+        self.count -= 1;
         self.tasks.remove(&connection);
         if let Some(count) = self.by_address.get_mut(&address) {
             *count -= 1;

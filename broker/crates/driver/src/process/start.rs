@@ -130,6 +130,9 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     for finding in warnings {
         tracing::warn!("{}", finding.sentence);
     }
+    for name in &config.removed_settings {
+        tracing::warn!("`{name}` has no effect any more: remove this setting.");
+    }
     if keyring.is_some() {
         resources.directories.iter().for_each(|directory| make_private(directory));
     }

@@ -12,7 +12,6 @@ use corelog_keys::{ClusterKey, KeyringSettings};
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::preamble::Preamble;
 use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, Verifier};
-use corelog_runtime::{Executor, IoBackend};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -171,7 +170,7 @@ fn read_some(connection: &mut Connection, target: &mut [u8]) -> Option<usize> {
             let mut socket = [PollFd::new(&connection.socket, PollFlags::IN)];
             let timeout = PATIENCE.try_into().unwrap();
             assert_ne!(poll(&mut socket, Some(&timeout)), Ok(0), "no input in time");
-            connection.on_ready(Some(Input::Available));
+            connection.on_input(Input::Available);
         }
         match connection.read(target, scratch) {
             Received::Bytes(0) | Received::Nothing => {}
@@ -243,7 +242,7 @@ fn send_completes_when_the_kernel_has_its_ciphertext_and_buffers_count_until_the
     let fixture = Fixture::new();
     let (mut client, mut connection) = fixture.open(b"");
     socket2::SockRef::from(&connection.socket).set_send_buffer_size(4096).unwrap();
-    Executor::new(IoBackend::Threads, Default::default()).unwrap().run(async {
+    crate::tests::on_threads(async {
         let (mut memory, data) = (DmaMemory::new(), pattern(1 << 20));
         let whole = memory.copy_in(&data);
         memory.retain(whole.slot);
@@ -260,7 +259,10 @@ fn send_completes_when_the_kernel_has_its_ciphertext_and_buffers_count_until_the
         let wait_for_room = |connection: &Connection| {
             _ = poll(&mut [PollFd::new(&connection.socket, PollFlags::OUT)], None);
         };
-        while connection.flush(&mut memory, &mut sent, &mut 0) == Flushed::Blocked {
+        while matches!(
+            connection.flush(&mut memory, &mut sent, &mut 0),
+            Flushed::Blocked | Flushed::Partly
+        ) {
             assert_eq!(sent, 0);
             assert!(connection.has_queue());
             wait_for_room(&connection);
@@ -284,7 +286,7 @@ fn incomplete_record_counts_in_the_budget_and_a_damaged_one_ends_the_connection(
     let last = records.pop().unwrap();
     client.sock.write_all(&records).unwrap();
     assert_eq!(read_exactly(&mut connection, 5), b"first");
-    Executor::new(IoBackend::Threads, Default::default()).unwrap().run(async {
+    crate::tests::on_threads(async {
         let mut memory = DmaMemory::new();
         connection.count_buffers(&mut memory);
         assert!(memory.used_bytes() >= 2_000);
@@ -320,7 +322,7 @@ fn record_that_stays_incomplete_while_the_shard_reads_closes_its_connection() {
     for _ in 0..3 {
         assert_eq!(close_stalled(&mut connections), [0, 0], "the shard does not read");
     }
-    connections.get(conn).unwrap().receive(None);
+    connections.receive(conn, None);
     assert_eq!(close_stalled(&mut connections), [0, 0]);
     send_more(&mut connections, 2);
     assert_eq!(close_stalled(&mut connections), [0, 0], "a complete record starts the count anew");

@@ -1,0 +1,116 @@
+//! The one loop of a shard. It alone reads connections and mail, gives the shard its turns, and lets the thread sleep.
+//!
+//! A lone durable record takes three passes, and six system calls:
+//!
+//! ```text
+//! 1. epoll_wait, recv ─▶ Received, Turn ─▶ io_uring_enter submits the write, and waits
+//! 2. the write is complete ─▶ Disk      ─▶ io_uring_enter submits the flush, and waits
+//! 3. the flush is complete ─▶ Disk, send ─▶ io_uring_enter waits for the next request
+//! ```
+//! Under load each pass serves many records, in all three stages. Decision 40 has the measurements.
+
+use std::rc::Rc;
+use std::time::Instant;
+
+use corelog_runtime::{QUANTUM, Reactor};
+use corelog_shard::event::Event;
+
+use super::core::{Core, Inner, Life};
+use super::mail::Mail;
+use crate::net::accept::Protocol;
+use crate::net::connections::Priority;
+use crate::net::readiness::{self, Ready};
+
+/// Runs until the shard is dead, and the kernel no longer uses its memory and files.
+pub async fn run(core: Rc<Core>) {
+    let reactor = Reactor::current();
+    let mut is_busy = false;
+    loop {
+        // Completions go first: the workers order the flushes, and send the acknowledgments.
+        reactor.take_completions();
+        reactor.run_tasks().await;
+        // A shard without a backlog submits only once, together with its wait.
+        if is_busy {
+            reactor.submit();
+        }
+
+        core.with(|inner| inner.take_events(&reactor));
+        core.with(Inner::serve_input);
+        core.with(Inner::serve_schedule);
+        let are_tasks_idle = reactor.run_tasks().await;
+
+        if core.with(|inner| inner.life() == Life::Dead && inner.disks.in_flight() == 0) {
+            return;
+        }
+        is_busy = !are_tasks_idle || core.with(|inner| inner.has_work());
+        core.with(|inner| {
+            inner.counters.loop_passes += 1;
+            inner.counters.loop_waits += u64::from(!is_busy);
+        });
+        if is_busy {
+            reactor.poll().await;
+        } else {
+            reactor.wait(core.with(|inner| inner.schedule.deadline())).await;
+        }
+    }
+}
+
+impl Inner {
+    fn take_events(&mut self, reactor: &Reactor) {
+        readiness::take_events(reactor, |ready| match ready {
+            Ready::Mailbox => self.mailbox.on_signal(),
+            Ready::Connection(conn, input) => self.connections.on_ready(conn, input),
+        });
+    }
+
+    /// Each source has a quantum of its own, so that none can starve another.
+    fn serve_input(&mut self) {
+        self.serve_quantum(
+            |inner| inner.mailbox.take_next(),
+            |inner, (from, mail)| match mail {
+                Mail::Socket { descriptor, peer } => {
+                    inner.open_plain(descriptor, Protocol::Native, peer)
+                }
+                Mail::Message(message) => inner.deliver(Event::FromShard { from, message }),
+            },
+        );
+        for priority in [Priority::New, Priority::Backlog] {
+            self.serve_quantum(
+                |inner| inner.connections.take_ready(priority),
+                Self::serve_connection,
+            );
+        }
+    }
+
+    /// Serves items until none is left, or the quantum is over.
+    fn serve_quantum<T>(
+        &mut self,
+        next: impl Fn(&mut Self) -> Option<T>,
+        serve: impl Fn(&mut Self, T),
+    ) {
+        let mut began = None;
+        while let Some(item) = next(self) {
+            let began = began.get_or_insert_with(Instant::now);
+            serve(self, item);
+            if began.elapsed() >= QUANTUM {
+                return;
+            }
+        }
+    }
+
+    /// The turn comes last, so that its commits take the records of the whole pass.
+    fn serve_schedule(&mut self) {
+        if self.schedule.take_due_deadline() {
+            self.deliver(Event::Woken);
+        }
+        if self.schedule.take_turn() {
+            self.deliver(Event::Turn);
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        self.schedule.is_turn_requested()
+            || self.connections.has_ready()
+            || self.mailbox.may_have_mail()
+    }
+}

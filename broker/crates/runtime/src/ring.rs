@@ -1,0 +1,209 @@
+//! The io_uring of a [`Reactor`](crate::Reactor). It has the small writes and the flushes of all files, and one poll of
+//! the epoll instance. So a single system call submits all of them, and waits for any.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::{Duration, Instant};
+
+use futures_lite::FutureExt;
+use futures_lite::future::BoxedLocal;
+use glommio::io::BufferedFile;
+use io_uring::types::Fd;
+use io_uring::{EnterFlags, IoUring, opcode, squeue};
+use rustix::event::{EventfdFlags, eventfd};
+
+use crate::DISK_CALLS_MAX;
+use crate::scheduler::yield_to_loop;
+
+/// Room for all operations and the poll, so neither queue of the ring can overflow.
+const ENTRIES: u32 = (DISK_CALLS_MAX as u32 + 1).next_power_of_two();
+/// Identifies the completion of the poll. An operation is identified by the index of its slot.
+const POLL: u64 = u64::MAX;
+/// Pause of the whole thread after the kernel had no memory for a request.
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
+
+pub(crate) struct Ring {
+    ring: RefCell<IoUring>,
+    slots: RefCell<[Slot; DISK_CALLS_MAX]>,
+    is_poll_armed: Cell<bool>,
+}
+
+enum Slot {
+    Free,
+    InFlight(Waker),
+    /// A count of bytes, or a negated error number.
+    Complete(i32),
+}
+
+impl Ring {
+    pub fn new(signal: &CompletionSignal) -> io::Result<Self> {
+        // From Linux 5.19 on, completions can wait for the next system call, and need not interrupt the thread.
+        // `DEFER_TASKRUN` would not do: with it, the kernel may signal the eventfd milliseconds after a poll has woken.
+        let ring = IoUring::builder().setup_coop_taskrun().build(ENTRIES);
+        let ring = ring.or_else(|_| IoUring::new(ENTRIES))?;
+        ring.submitter().register_eventfd(signal.eventfd.as_raw_fd())?;
+        Ok(Self {
+            ring: RefCell::new(ring),
+            slots: RefCell::new([const { Slot::Free }; DISK_CALLS_MAX]),
+            is_poll_armed: Cell::new(false),
+        })
+    }
+
+    /// Queues an operation for the next submission, and awaits its result. Waits for room if the ring is full.
+    ///
+    /// # Safety
+    /// The memory of the operation must stay valid until this returns, or for ever if the future is dropped before.
+    pub async unsafe fn execute(&self, operation: squeue::Entry) -> io::Result<usize> {
+        let index = loop {
+            let free = self.slots.borrow().iter().position(|slot| matches!(slot, Slot::Free));
+            match free {
+                Some(index) => break index,
+                None => yield_to_loop().await,
+            }
+        };
+        // SAFETY: the caller keeps the memory valid.
+        unsafe { self.push(&operation.user_data(index as u64)) };
+
+        let result = poll_fn(|cx| {
+            let slot = &mut self.slots.borrow_mut()[index];
+            if let Slot::Complete(result) = *slot {
+                *slot = Slot::Free;
+                return Poll::Ready(result);
+            }
+            *slot = Slot::InFlight(cx.waker().clone());
+            Poll::Pending
+        })
+        .await;
+        usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
+    }
+
+    /// Queues a poll that completes as soon as `epoll` has an event, unless the last one is still armed.
+    pub fn arm_poll(&self, epoll: BorrowedFd<'_>) {
+        if !self.is_poll_armed.replace(true) {
+            let poll = opcode::PollAdd::new(Fd(epoll.as_raw_fd()), libc::POLLIN as u32);
+            // SAFETY: a poll refers to no memory.
+            unsafe { self.push(&poll.build().user_data(POLL)) };
+        }
+    }
+
+    pub fn is_poll_armed(&self) -> bool {
+        self.is_poll_armed.get()
+    }
+
+    /// # Safety
+    /// The memory of the entry must stay valid until its completion.
+    unsafe fn push(&self, entry: &squeue::Entry) {
+        // SAFETY: the caller keeps the memory valid.
+        let pushed = unsafe { self.ring.borrow_mut().submission().push(entry) };
+        pushed.expect("the ring has room for every slot and for the poll");
+    }
+
+    pub fn has_unsubmitted(&self) -> bool {
+        !self.ring.borrow_mut().submission().is_empty()
+    }
+
+    pub fn has_completions(&self) -> bool {
+        !self.ring.borrow_mut().completion().is_empty()
+    }
+
+    /// Submits the queued entries, and lets the kernel post its completions. Does not block.
+    pub fn submit(&self) {
+        self.enter(0);
+    }
+
+    /// Like [`Self::submit`], and blocks until there is a completion or a signal. Spins for `spin` first.
+    pub fn submit_and_wait(&self, spin: Duration) {
+        if !spin.is_zero() {
+            let began = Instant::now();
+            while !self.has_completions() && began.elapsed() < spin {
+                self.submit();
+            }
+        }
+        self.enter(1);
+    }
+
+    /// Entries that the kernel does not take stay queued for the next call.
+    ///
+    /// # Panics
+    /// If the kernel never will take them. They cannot be taken back, so they cannot fail instead.
+    fn enter(&self, completions_min: u32) {
+        let mut ring = self.ring.borrow_mut();
+        let queued = ring.submission().len() as u32;
+        let flags = EnterFlags::GETEVENTS.bits();
+        // SAFETY: the call gets no pointer, and the callers of `push` keep the memory of the entries valid.
+        let entered = unsafe {
+            ring.submitter().enter::<libc::sigset_t>(queued, completions_min, flags, None)
+        };
+        let Err(error) = entered else { return };
+        match error.raw_os_error() {
+            Some(libc::EINTR) => {}
+            Some(libc::EAGAIN | libc::ENOMEM | libc::EBUSY) => std::thread::sleep(RETRY_PAUSE),
+            _ => panic!("cannot submit to an io_uring: {error}"),
+        }
+    }
+
+    /// Wakes the tasks whose operations are complete.
+    pub fn take_completions(&self) {
+        for completion in self.ring.borrow_mut().completion() {
+            if completion.user_data() == POLL {
+                self.is_poll_armed.set(false);
+                continue;
+            }
+            let slot = &mut self.slots.borrow_mut()[completion.user_data() as usize];
+            match std::mem::replace(slot, Slot::Complete(completion.result())) {
+                Slot::InFlight(task) => task.wake(),
+                Slot::Free | Slot::Complete(_) => unreachable!("an operation completes once"),
+            }
+        }
+    }
+}
+
+/// An eventfd that counts the completions of a [`Ring`]. glommio reads it, and so can wait for that ring and its own at once.
+pub(crate) struct CompletionSignal {
+    eventfd: OwnedFd,
+    reader: Rc<BufferedFile>,
+    /// A read outlasts a wait that something else has ended. Canceling it would cost system calls.
+    read: RefCell<Option<BoxedLocal<()>>>,
+}
+
+impl CompletionSignal {
+    /// Must be called on an executor with io_uring.
+    pub fn new() -> io::Result<Self> {
+        let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
+        // SAFETY: a descriptor that was just given up by its owner.
+        let reader = unsafe { BufferedFile::from_raw_fd(eventfd.try_clone()?.into_raw_fd()) };
+        Ok(Self { eventfd, reader: Rc::new(reader), read: RefCell::new(None) })
+    }
+
+    /// Makes the signal ready as soon as glommio has looked at its rings.
+    pub fn raise(&self) {
+        // This fails only after 2^64 signals without a read.
+        _ = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
+    }
+
+    /// Ready if there was a completion since it was last ready. That completion may have been taken already.
+    pub fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut read = self.read.borrow_mut();
+        let future = read.get_or_insert_with(|| {
+            let reader = Rc::clone(&self.reader);
+            // A failed read only ends the wait early.
+            async move { _ = reader.read_at(0, size_of::<u64>()).await }.boxed_local()
+        });
+        ready!(future.poll(cx));
+        *read = None;
+        Poll::Ready(())
+    }
+
+    /// Ends the read in flight, and closes the reader: glommio would leak one that is dropped at its end.
+    pub async fn close(self) {
+        self.raise();
+        poll_fn(|cx| self.poll(cx)).await;
+        if let Some(reader) = Rc::into_inner(self.reader) {
+            _ = reader.close().await;
+        }
+    }
+}
