@@ -31,6 +31,7 @@ use crate::disk::directories::Directories;
 use crate::disk::identity::{
     Identity, {self},
 };
+use crate::disk::pacing::Devices;
 use crate::disk::reclaim::Reclaimer;
 use crate::disk::{file_watch, recover, space};
 use crate::executor::bucket::{self, BucketHandle};
@@ -160,6 +161,7 @@ impl Driver {
             let gate = Gate::start(gate_config, keyring, handles.clone());
             broker.gate = Some(gate.map_err(StartError::thread)?);
         }
+        let devices = Devices::of(&directories);
         let worker = bucket::new_worker(&directories);
         let parts =
             shard_configs.into_iter().zip(mailboxes).zip(receivers.into_iter().zip(executors));
@@ -168,6 +170,7 @@ impl Driver {
                 shard,
                 machine: machine(shard_config),
                 directories: directories.clone(),
+                devices: devices.clone(),
                 flush: config.log.flush,
                 reclaimer: Reclaimer::start(),
                 helper: Helper::start(shard, handles[shard].clone()).map_err(StartError::thread)?,

@@ -9,7 +9,7 @@ pub(crate) mod file_watch;
 pub(crate) mod identity;
 pub(crate) mod inspect;
 pub(crate) mod orders;
-mod read_limit;
+pub(crate) mod pacing;
 pub(crate) mod reclaim;
 pub(crate) mod recover;
 pub(crate) mod restore;

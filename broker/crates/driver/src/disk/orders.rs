@@ -13,7 +13,7 @@ use corelog_runtime::{Buffer, DirectFile};
 
 use super::directories::Directories;
 use super::file_watch::NamedFile;
-use super::read_limit::ReadLimit;
+use super::pacing::{Devices, PacedFile, Pacing};
 use super::reclaim::Reclaimer;
 use crate::config::FlushMethod;
 use crate::executor::clock;
@@ -30,11 +30,12 @@ pub struct OpenFile {
     pub needs_flush: Cell<bool>,
     /// The file was written since the last check of names.
     pub was_written: Cell<bool>,
+    pub paced: PacedFile,
 }
 
 impl OpenFile {
-    pub fn new(direct: DirectFile, path: PathBuf) -> Self {
-        Self { direct, path, needs_flush: Cell::new(true), was_written: Cell::new(false) }
+    pub fn new(direct: DirectFile, path: PathBuf, paced: PacedFile) -> Self {
+        Self { direct, path, needs_flush: Cell::new(true), was_written: Cell::new(false), paced }
     }
 }
 
@@ -48,8 +49,7 @@ pub struct Disks {
     /// Where the next check of names goes on.
     next_checked: FileId,
     queue: VecDeque<(OpId, DiskOrder)>,
-    /// Holds reads only while other reads are queued or in flight.
-    reads: ReadLimit,
+    pacing: Pacing,
     idle_workers: Vec<Waker>,
     in_flight: usize,
     /// Buffer of zeros for `DiskOrder::Zero`, allocated on first use.
@@ -61,7 +61,12 @@ pub struct Disks {
 }
 
 impl Disks {
-    pub fn new(directories: Directories, flush: FlushMethod, reclaimer: Reclaimer) -> Self {
+    pub fn new(
+        directories: Directories,
+        devices: Devices,
+        flush: FlushMethod,
+        reclaimer: Reclaimer,
+    ) -> Self {
         Self {
             directories,
             flush,
@@ -69,7 +74,7 @@ impl Disks {
             named: BTreeMap::new(),
             next_checked: FileId(0),
             queue: VecDeque::new(),
-            reads: ReadLimit::default(),
+            pacing: Pacing::new(devices),
             idle_workers: Vec::new(),
             in_flight: 0,
             zeros: None,
@@ -80,14 +85,21 @@ impl Disks {
     }
 
     pub fn push(&mut self, now: Monotonic, op: OpId, order: DiskOrder) {
-        match self.reads.pass(now, op, order) {
-            Some((op, order)) => self.enqueue(op, order),
-            None => self.enqueue_reads(now),
+        let open = match &order {
+            DiskOrder::Read { file, .. }
+            | DiskOrder::Write { file, .. }
+            | DiskOrder::Flush { file } => self.files.get(file),
+            _ => None,
+        };
+        let Some(open) = open else { return self.enqueue(op, order) };
+        match self.pacing.admit(now, &open.paced, op, order) {
+            Some(order) => self.enqueue(op, order),
+            None => self.enqueue_paced(now),
         }
     }
 
-    fn enqueue_reads(&mut self, now: Monotonic) {
-        while let Some((op, order)) = self.reads.next_read(now) {
+    fn enqueue_paced(&mut self, now: Monotonic) {
+        while let Some((op, order)) = self.pacing.next_order(now) {
             self.enqueue(op, order);
         }
     }
@@ -117,8 +129,8 @@ impl Disks {
 
     pub fn finish_order(&mut self, now: Monotonic, op: OpId) {
         self.in_flight -= 1;
-        self.reads.on_done(op);
-        self.enqueue_reads(now);
+        self.pacing.on_done(op);
+        self.enqueue_paced(now);
     }
 
     /// Logs an I/O error with its file, which the shard knows only by number. The shard handles other errors by itself.
@@ -199,7 +211,7 @@ impl Disks {
     /// Drops the orders that have not started, and wakes the idle workers so that they end.
     pub fn clear_queue(&mut self) {
         self.queue.clear();
-        self.reads = ReadLimit::default();
+        self.pacing.clear();
         for waker in self.idle_workers.drain(..) {
             waker.wake();
         }

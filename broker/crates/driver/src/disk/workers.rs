@@ -19,6 +19,7 @@ use corelog_runtime::{
 
 use super::identity;
 use super::orders::OpenFile;
+use super::pacing::PacedFile;
 use crate::config::FlushMethod;
 use crate::executor::core::{Core, Life};
 
@@ -77,7 +78,7 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
             let path = core.with(|inner| inner.disks.path(&place));
             let direct = open(core, &path, false).await?;
             let bytes = direct.size().await.map_err(disk_error)?;
-            insert_file(core, file, OpenFile::new(direct, path));
+            insert_file(core, file, OpenFile::new(direct, path, PacedFile::new(place.directory)));
             core.with(|inner| inner.disks.on_named(file, &place, bytes));
             Ok(DiskDone::Opened { bytes })
         }
@@ -90,7 +91,7 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
                 blocking(move || std::fs::remove_file(path)).await?;
                 return Err(error);
             }
-            insert_file(core, file, OpenFile::new(direct, path));
+            insert_file(core, file, OpenFile::new(direct, path, PacedFile::new(place.directory)));
             core.with(|inner| inner.disks.on_named(file, &place, bytes));
             Ok(DiskDone::Done)
         }
@@ -257,7 +258,7 @@ fn rename_open(core: &Core, file: FileId, path: PathBuf) -> Result<(), DiskError
             // Another order for this file is in flight and keeps the old path.
             None => {
                 let direct = open.direct.try_clone().map_err(disk_error)?;
-                *open = Rc::new(OpenFile::new(direct, path));
+                *open = Rc::new(OpenFile::new(direct, path, open.paced.clone()));
             }
         }
         Ok(())

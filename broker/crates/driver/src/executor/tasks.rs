@@ -22,6 +22,7 @@ use super::mail::Mailbox;
 use crate::config::FlushMethod;
 use crate::disk::directories::Directories;
 use crate::disk::orders::Disks;
+use crate::disk::pacing::Devices;
 use crate::disk::reclaim::Reclaimer;
 use crate::disk::workers;
 use crate::net::accept::{self, AcceptConfig};
@@ -44,6 +45,7 @@ pub struct Setup {
     /// Creates the state machine on the executor's thread.
     pub machine: Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
     pub directories: Directories,
+    pub devices: Devices,
     pub flush: FlushMethod,
     /// Started outside the executor, whose core its thread would inherit.
     pub reclaimer: Reclaimer,
@@ -83,7 +85,7 @@ pub async fn run(setup: Setup) {
         }
     };
 
-    let disks = Disks::new(directories, setup.flush, setup.reclaimer);
+    let disks = Disks::new(directories, setup.devices, setup.flush, setup.reclaimer);
     let core = Core::new(machine(), disks, mailbox, setup.gate, setup.helper.tasks, setup.audit);
     core.with(|inner| {
         inner.listener_names = setup.listener_names;

@@ -1,0 +1,330 @@
+//! Holds reads and bulk writes back, so that the commits of all shards find their device free.
+//!
+//! A device serves its queue roughly in order. Fifty consumers that are behind can order 32 MiB at once, and a flush
+//! behind these would wait for tens of milliseconds. So all shards on a device share two budgets of bytes in flight:
+//!
+//! | budget | counts | is in force while any shard |
+//! | --- | --- | --- |
+//! | reads | consumers, followers that catch up, uploads, the cleaner, the scrub | flushes on this device |
+//! | bulk writes | large commits, the cleaner, copies between disks | appends small commits to this device |
+//!
+//! Nothing starves: a shard may always have one order of each budget in flight, and its files take turns. So a shard
+//! never waits for another one, and needs no message from it.
+//! It renews a budget's deadline only ten times a second, so small commits rarely touch shared memory.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use corelog_base::io::disk::{DirectoryId, DiskOrder, FileId, OpId};
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_runtime::DISK_CALLS_MAX;
+
+use super::directories::Directories;
+
+/// A shard's paced orders in flight at any time. The other workers stay free for small commits and flushes.
+const ORDERS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
+/// Bytes in flight of a budget that is in force: about half a millisecond of an SSD. The last order may exceed them.
+const BUDGET_BYTES: u64 = 512 << 10;
+/// A shorter read occupies a device about as long as one of this size.
+const READ_BYTES_MIN: u32 = 32 << 10;
+/// A longer write is a bulk write.
+const UNPACED_WRITE_BYTES_MAX: u32 = 128 << 10;
+/// Longest append that counts as a sign of a quiet producer.
+const SMALL_COMMIT_BYTES_MAX: u32 = 16 << 10;
+/// Small appends in a row that show a quiet producer. A bulk load has single ones too.
+const SMALL_APPENDS_MIN: u32 = 4;
+/// After a commit, the next one is expected for this long.
+const COMMITS_EXPECTED_FOR: Nanos = Nanos::from_millis(500);
+const ANNOUNCE_INTERVAL: Nanos = Nanos::from_millis(100);
+
+/// The devices of a broker's data directories. Each shard gets a clone.
+#[derive(Clone, Debug)]
+pub struct Devices(BTreeMap<DirectoryId, Device>);
+
+#[derive(Clone, Debug, Default)]
+struct Device {
+    reads: Arc<Budget>,
+    bulk_writes: Arc<Budget>,
+}
+
+#[derive(Debug, Default)]
+struct Budget {
+    bytes_in_flight: AtomicU64,
+    /// A [`Monotonic`] time.
+    in_force_until: AtomicU64,
+}
+
+impl Devices {
+    /// Directories in the same file system share a device.
+    pub fn of(directories: &Directories) -> Self {
+        let mut by_number: BTreeMap<_, Device> = BTreeMap::new();
+        let devices = directories.iter().map(|(directory, path)| {
+            let number = path.metadata().ok().map(|metadata| metadata.dev());
+            (directory, by_number.entry(number).or_default().clone())
+        });
+        Self(devices.collect())
+    }
+}
+
+/// What the pacing remembers of an open file.
+#[derive(Clone, Debug)]
+pub struct PacedFile {
+    directory: DirectoryId,
+    /// End of the last write. A manifest is overwritten in place, and so never counts as appended to.
+    written_end: Cell<u64>,
+    small_appends: Cell<u32>,
+}
+
+impl PacedFile {
+    pub fn new(directory: DirectoryId) -> Self {
+        Self { directory, written_end: Cell::new(0), small_appends: Cell::new(0) }
+    }
+
+    /// Returns true if this write continues a series of small commits.
+    fn count_write(&self, position: u64, len: u32) -> bool {
+        let is_append = self.written_end.replace(position + u64::from(len)) == position;
+        if is_append && len <= SMALL_COMMIT_BYTES_MAX {
+            self.small_appends.update(|count| count.saturating_add(1));
+        } else {
+            self.small_appends.set(0);
+        }
+        self.small_appends.get() >= SMALL_APPENDS_MIN
+    }
+}
+
+/// The paced orders of one shard.
+#[derive(Debug)]
+pub struct Pacing(BTreeMap<DirectoryId, DirectoryQueues>);
+
+#[derive(Debug)]
+struct DirectoryQueues {
+    reads: Queue,
+    bulk_writes: Queue,
+}
+
+impl Pacing {
+    pub fn new(devices: Devices) -> Self {
+        let queues = devices.0.into_iter().map(|(directory, device)| {
+            let reads = Queue::new(device.reads);
+            (directory, DirectoryQueues { reads, bulk_writes: Queue::new(device.bulk_writes) })
+        });
+        Self(queues.collect())
+    }
+
+    /// Returns an order that need not wait. The others come out of [`Self::next_order`].
+    pub fn admit(
+        &mut self,
+        now: Monotonic,
+        paced: &PacedFile,
+        op: OpId,
+        order: DiskOrder,
+    ) -> Option<DiskOrder> {
+        let Some(queues) = self.0.get_mut(&paced.directory) else { return Some(order) };
+        match order {
+            DiskOrder::Read { file, len, .. } => {
+                queues.reads.hold(
+                    file,
+                    Charge { op, bytes: len.max(READ_BYTES_MIN).into() },
+                    order,
+                );
+                return None;
+            }
+            DiskOrder::Write { file, position, len, .. } => {
+                if paced.count_write(position, len) {
+                    queues.bulk_writes.announce_commit(now);
+                }
+                if len > UNPACED_WRITE_BYTES_MAX {
+                    queues.bulk_writes.hold(file, Charge { op, bytes: len.into() }, order);
+                    return None;
+                }
+            }
+            DiskOrder::Flush { .. } => queues.reads.announce_commit(now),
+            _ => {}
+        }
+        Some(order)
+    }
+
+    /// Takes the next order that may start now.
+    pub fn next_order(&mut self, now: Monotonic) -> Option<(OpId, DiskOrder)> {
+        let in_flight: usize = self.queues().map(|queue| queue.started.len()).sum();
+        let may_start = |queue: &&mut Queue| {
+            !queue.held.is_empty()
+                && (queue.started.is_empty() || in_flight < ORDERS_MAX && queue.has_room(now))
+        };
+        self.queues().filter(may_start).min_by_key(|queue| queue.started.len())?.start_next()
+    }
+
+    pub fn on_done(&mut self, op: OpId) {
+        self.queues().for_each(|queue| queue.on_done(op));
+    }
+
+    /// Drops the orders that are held.
+    pub fn clear(&mut self) {
+        self.queues().for_each(|queue| queue.held.clear());
+    }
+
+    fn queues(&mut self) -> impl Iterator<Item = &mut Queue> {
+        self.0.values_mut().flat_map(|queues| [&mut queues.bulk_writes, &mut queues.reads])
+    }
+}
+
+/// One shard's orders for one budget.
+#[derive(Debug)]
+struct Queue {
+    budget: Arc<Budget>,
+    /// Files take turns, so that a reader of recent records does not wait for all readers of old ones.
+    held: VecDeque<HeldOrders>,
+    started: Vec<Charge>,
+    next_announcement: Monotonic,
+}
+
+/// The orders for one file, oldest first. Never empty.
+#[derive(Debug)]
+struct HeldOrders {
+    file: FileId,
+    orders: VecDeque<(Charge, DiskOrder)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Charge {
+    op: OpId,
+    bytes: u64,
+}
+
+impl Queue {
+    fn new(budget: Arc<Budget>) -> Self {
+        Self { budget, held: VecDeque::new(), started: Vec::new(), next_announcement: Monotonic(0) }
+    }
+
+    /// Puts the budget in force for all shards.
+    fn announce_commit(&mut self, now: Monotonic) {
+        if now >= self.next_announcement {
+            self.next_announcement = now + ANNOUNCE_INTERVAL;
+            self.budget.in_force_until.fetch_max((now + COMMITS_EXPECTED_FOR).0, Relaxed);
+        }
+    }
+
+    fn hold(&mut self, file: FileId, charge: Charge, order: DiskOrder) {
+        match self.held.iter_mut().find(|held| held.file == file) {
+            Some(held) => held.orders.push_back((charge, order)),
+            None => self.held.push_back(HeldOrders { file, orders: [(charge, order)].into() }),
+        }
+    }
+
+    /// Two shards may find the same room. That only lets one more order start.
+    fn has_room(&self, now: Monotonic) -> bool {
+        now.0 >= self.budget.in_force_until.load(Relaxed)
+            || self.budget.bytes_in_flight.load(Relaxed) < BUDGET_BYTES
+    }
+
+    fn start_next(&mut self) -> Option<(OpId, DiskOrder)> {
+        let mut held = self.held.pop_front()?;
+        let (charge, order) = held.orders.pop_front()?;
+        if !held.orders.is_empty() {
+            self.held.push_back(held);
+        }
+        self.budget.bytes_in_flight.fetch_add(charge.bytes, Relaxed);
+        self.started.push(charge);
+        Some((charge.op, order))
+    }
+
+    fn on_done(&mut self, op: OpId) {
+        if let Some(index) = self.started.iter().position(|charge| charge.op == op) {
+            self.budget.bytes_in_flight.fetch_sub(self.started.swap_remove(index).bytes, Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::memory::Slot;
+
+    use super::*;
+
+    const NOW: Monotonic = Monotonic(1);
+    const SLOT: Slot = Slot { index: 0, generation: 0 };
+    const FILE: FileId = FileId(1);
+    const FLUSH: DiskOrder = DiskOrder::Flush { file: FILE };
+
+    /// Shards of a broker with two devices.
+    fn shards<const COUNT: usize>() -> [Pacing; COUNT] {
+        let devices = Devices([0, 1].map(|number| (DirectoryId(number), Device::default())).into());
+        [(); COUNT].map(|()| Pacing::new(devices.clone()))
+    }
+
+    fn file_on(device: u16) -> PacedFile {
+        PacedFile::new(DirectoryId(device))
+    }
+
+    fn read(file: FileId, len: u32) -> DiskOrder {
+        DiskOrder::Read { file, position: 0, slot: SLOT, len }
+    }
+
+    fn write(position: u64, len: u32) -> DiskOrder {
+        DiskOrder::Write { file: FILE, position, slot: SLOT, len }
+    }
+
+    fn hold_100(pacing: &mut Pacing, order: &DiskOrder) {
+        for op in 0..100 {
+            assert_eq!(pacing.admit(NOW, &file_on(0), OpId(op), order.clone()), None);
+        }
+    }
+
+    fn start_all(pacing: &mut Pacing, now: Monotonic) -> usize {
+        std::iter::from_fn(|| pacing.next_order(now)).count()
+    }
+
+    #[test]
+    fn flush_of_one_shard_limits_the_reads_of_all_and_each_keeps_one() {
+        let [mut producer, mut first, mut second] = shards();
+        assert!(producer.admit(NOW, &file_on(0), OpId(0), FLUSH).is_some());
+        hold_100(&mut first, &read(FILE, 128 << 10));
+        hold_100(&mut second, &read(FILE, 128 << 10));
+        assert_eq!(start_all(&mut first, NOW), 4);
+        assert_eq!(start_all(&mut second, NOW), 1);
+
+        first.on_done(OpId(2));
+        assert_eq!(start_all(&mut first, NOW), 0);
+        first.on_done(OpId(3));
+        assert_eq!(start_all(&mut first, NOW), 1);
+        assert_eq!(start_all(&mut first, NOW + COMMITS_EXPECTED_FOR), ORDERS_MAX - 3);
+    }
+
+    #[test]
+    fn bulk_writes_yield_only_to_a_series_of_small_appends_on_their_device() {
+        let started_beside = |device, blocks: &[u64]| {
+            let [mut quiet, mut bulk] = shards();
+            let file = file_on(device);
+            for block in blocks {
+                assert!(quiet.admit(NOW, &file, OpId(0), write(block * 4096, 4096)).is_some());
+            }
+            hold_100(&mut bulk, &write(0, 256 << 10));
+            start_all(&mut bulk, NOW)
+        };
+        assert_eq!(started_beside(0, &[1, 2, 3, 4, 5]), 2);
+        assert_eq!(started_beside(1, &[1, 2, 3, 4, 5]), ORDERS_MAX);
+        assert_eq!(started_beside(0, &[0, 1, 0, 1, 0, 1]), ORDERS_MAX, "a manifest");
+    }
+
+    #[test]
+    fn read_of_another_file_and_a_bulk_write_pass_a_backlog_of_reads() {
+        let [mut pacing] = shards();
+        hold_100(&mut pacing, &read(FILE, 1 << 20));
+        pacing.admit(NOW, &file_on(0), OpId(100), FLUSH);
+        pacing.admit(NOW, &file_on(0), OpId(101), read(FileId(2), 1 << 20));
+        for expected in [0, 101, 1] {
+            let (op, _) = pacing.next_order(NOW).unwrap();
+            assert_eq!(op, OpId(expected));
+            assert!(pacing.next_order(NOW).is_none());
+            pacing.on_done(op);
+        }
+
+        assert_eq!(start_all(&mut pacing, NOW + COMMITS_EXPECTED_FOR), ORDERS_MAX);
+        pacing.admit(NOW, &file_on(0), OpId(102), write(0, 1 << 20));
+        assert_eq!(pacing.next_order(NOW).unwrap().0, OpId(102));
+    }
+}
