@@ -35,6 +35,8 @@ pub struct OpenCommit {
     lsn_count: u32,
     /// Deadline of the write while no client waits for any entry. `None`: write as soon as possible.
     pub linger_until: Option<Monotonic>,
+    /// The disk has a queue, so a small commit stays open until then, although a client may wait for it.
+    pub held_until: Option<Monotonic>,
     /// CRC32C over the header CRCs of all entries, in order.
     digest: Crc,
     /// One per batch.
@@ -74,6 +76,7 @@ impl OpenCommit {
             entry_count: 0,
             lsn_count: 0,
             linger_until: None,
+            held_until: None,
             digest: Crc::new(),
             partition_ends,
             offer: Offer { end: start, previous_end: start, is_due: false },

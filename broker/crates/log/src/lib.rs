@@ -429,7 +429,7 @@ impl Log {
         }
     }
 
-    /// The shard has handled all input that was ready. Writes the open commit if one is due, or offers it to followers.
+    /// The shard has handled the input of this round. Writes the open commit if one is due, or offers it to followers.
     pub fn on_turn(&mut self, io: &mut Io<'_>) {
         if self.common.failure.is_none() && self.writer.is_write_due(&self.common.config) {
             self.write_commit(io);
@@ -445,6 +445,23 @@ impl Log {
         let is_offer_due = self.writer.open.as_ref().is_some_and(|open| open.is_offer_due());
         self.common.failure.is_none()
             && (is_offer_due || self.writer.is_write_due(&self.common.config))
+    }
+
+    /// True if `on_turn` would write a small commit, which would be the only one in flight.
+    #[inline]
+    pub fn is_small_commit_due(&self) -> bool {
+        let config = &self.common.config;
+        self.writer.pipeline.is_empty()
+            && self.writer.begun().is_some_and(|commit| commit.len < config.gather_bytes)
+            && self.common.failure.is_none()
+            && self.writer.is_write_due(config)
+    }
+
+    /// Keeps the open commit open until this time, or until it is large. `None` ends the hold.
+    pub fn hold_commit(&mut self, until: Option<Monotonic>) {
+        if let Some(commit) = &mut self.writer.open {
+            commit.held_until = until;
+        }
     }
 
     /// A client now waits for an entry in the open commit, so the commit no longer lingers.
@@ -476,6 +493,7 @@ impl Log {
             self.writer.padding_due,
             self.manifest.deadline(),
             self.writer.open.as_ref().and_then(|commit| commit.linger_until),
+            self.writer.open.as_ref().and_then(|commit| commit.held_until),
             self.segments.preparer.backoff_until(),
             (has_data && is_kept_up).then(|| self.upkeep.deadline()),
             scrub.filter(|_| self.state == State::Running),

@@ -65,6 +65,9 @@ impl Writer {
     /// linger. Else it gathers entries until it is large enough to join those in flight.
     pub fn is_write_due(&self, config: &LogConfig) -> bool {
         self.begun().is_some_and(|commit| {
+            if commit.held_until.is_some() && commit.len < config.gather_bytes {
+                return false;
+            }
             let lingers = commit.linger_until.is_some();
             let linger_bytes = if lingers { config.linger_bytes } else { 0 };
             let gathers = commit.len < self.gather_bytes(config).max(linger_bytes);
@@ -86,11 +89,11 @@ impl Writer {
         }
     }
 
-    /// Ends the lingering of the open commit when its time is over.
+    /// Ends the lingering and the hold of the open commit when their time is over.
     pub fn advance_linger(&mut self, now: Monotonic) {
-        let until = self.open.as_ref().and_then(|commit| commit.linger_until);
-        if until.is_some_and(|until| until <= now) {
-            self.flush_now();
+        if let Some(commit) = &mut self.open {
+            commit.linger_until.take_if(|until| *until <= now);
+            commit.held_until.take_if(|until| *until <= now);
         }
     }
 

@@ -61,6 +61,25 @@ fn appends_gather_in_one_commit_while_another_is_in_flight() {
 }
 
 #[test]
+fn held_commit_takes_awaited_entries_and_is_written_at_its_deadline() {
+    let mut rig = Rig::fresh();
+    let first = rig.log.next_lsn();
+    rig.append(P, &body(1, 100)).unwrap();
+    assert!(rig.log.is_small_commit_due());
+
+    let due = Monotonic(rig.now.monotonic.0 + 1_000);
+    rig.log.hold_commit(Some(due));
+    rig.append(Q, &body(2, 100)).unwrap();
+    assert!(!rig.log.wants_turn());
+    assert!(!rig.log.is_lingering(first), "followers must flush these entries at once");
+    assert!(rig.log.next_deadline().unwrap() <= due);
+
+    rig.now.monotonic = due;
+    rig.call(|log, io| log.on_wake(io));
+    assert!(rig.log.wants_turn());
+}
+
+#[test]
 fn unawaited_entries_linger_until_their_size_or_time_limit() {
     let config = LogConfig { linger_bytes: 16 << 10, ..config() };
     let (bytes, wait) = (config.linger_bytes, config.linger);

@@ -7,6 +7,7 @@
 pub mod batch;
 mod bulk;
 mod cache_loan;
+mod commit_window;
 pub mod disk_move;
 pub mod inspection;
 pub mod lane;
@@ -22,6 +23,7 @@ pub mod replication;
 pub mod stage_clock;
 pub mod waiting;
 
+use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 
 use corelog_base::invariant;
@@ -30,6 +32,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::LaneId;
 
 use self::bulk::QuietProducers;
+use self::commit_window::CommitWindow;
 pub(crate) use self::lane_set::LaneCursor;
 use self::lane_set::LaneSet;
 use crate::lanes::cache_loan::CacheLoan;
@@ -52,6 +55,7 @@ pub(crate) struct Lanes {
     commit_writes: RecentLatency,
     commit_flushes: RecentLatency,
     cache_loan: CacheLoan,
+    windows: BTreeMap<DirectoryId, CommitWindow>,
 }
 
 impl Lanes {
@@ -175,6 +179,39 @@ impl Lanes {
     #[inline]
     pub fn trim_caches(&mut self, cx: &mut Cx<'_>) {
         self.cache_loan.on_step_end(cx, &mut self.list, &self.active);
+    }
+
+    /// Lets the logs write the commits that are due, or offer them to their followers.
+    pub fn close_commits(&mut self, cx: &mut Cx<'_>) {
+        let mut cursor = LaneCursor::default();
+        while let Some(lane) = self.next_active(&mut cursor) {
+            self.enter_window(cx.now.monotonic, lane);
+            self[lane].on_turn(cx.now.monotonic);
+            self[lane].log.on_turn(&mut cx.io());
+        }
+    }
+
+    /// Keeps a small commit open if its disk has a queue. The metadata never waits, since elections depend on it.
+    fn enter_window(&mut self, now: Monotonic, lane: LaneIndex) {
+        if self[lane].id != LaneId::METADATA
+            && self[lane].log.is_small_commit_due()
+            && let Err(until) = self.window_of(lane).enter(now, lane)
+        {
+            self[lane].log.hold_commit(Some(until));
+        }
+    }
+
+    /// A commit of this lane is durable. Gives its place to the lanes that have waited longest.
+    pub fn leave_window(&mut self, now: Monotonic, lane: LaneIndex) {
+        self.window_of(lane).leave(now, lane);
+        while let Some(waiting) = self.window_of(lane).next_waiting() {
+            self[waiting].log.hold_commit(None);
+            self.enter_window(now, waiting);
+        }
+    }
+
+    fn window_of(&mut self, lane: LaneIndex) -> &mut CommitWindow {
+        self.windows.entry(self[lane].log.config().directory).or_default()
     }
 
     /// A commit of some lane is durable. Records how long its write and its flush took.

@@ -124,6 +124,7 @@ impl Parts {
                     write_done_at - write_ordered_at,
                     flush_done_at - write_done_at,
                 );
+                self.lanes.leave_window(now, lane);
                 cx.counters.commits_led += u64::from(!self.lanes[lane].pending().is_empty());
                 self.lanes[lane].on_flushed(through, write_done_at, flush_done_at);
                 if is_metadata {

@@ -8,7 +8,6 @@ use corelog_base::io::time::Monotonic;
 use super::Parts;
 use super::waiters::each_waiter;
 use crate::Cx;
-use crate::lanes::LaneCursor;
 use crate::step::turns::Demand;
 
 #[derive(Debug, Default)]
@@ -43,12 +42,7 @@ impl Parts {
             self.run_waiters(cx);
         }
 
-        let mut cursor = LaneCursor::default();
-        while let Some(lane) = self.lanes.next_active(&mut cursor) {
-            let lane = &mut self.lanes[lane];
-            lane.on_turn(cx.now.monotonic);
-            lane.log_mut().on_turn(&mut cx.io());
-        }
+        self.lanes.close_commits(cx);
     }
 
     /// Whether a log wants to write its open commit, or to offer it to the followers.

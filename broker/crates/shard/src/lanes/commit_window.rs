@@ -1,0 +1,165 @@
+//! [`CommitWindow`]: lets small commits grow, instead of the queue in front of a disk that is at its limit.
+//!
+//! Take 12 busy lanes on a disk with 3,000 operations a second. Each lane gets a write and a flush every 8 ms. If all of
+//! them queue at the disk, a record waits 4 ms for its commit to close, and then 8 ms in that queue. With four commits in
+//! flight the disk is as busy, but the second wait is under 3 ms. The other commits stay open, and take further records.
+//!
+//! A disk that works in parallel, or merges flushes, would lose by a fixed limit. So the window follows the delay, as
+//! in TCP Vegas (Brakmo and Peterson, 1995). It shrinks only while concurrent commits take much longer than lone ones.
+
+use std::collections::VecDeque;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+
+use crate::LaneIndex;
+
+/// Two commits keep a disk busy while the shard handles a completion. Both count as *lone*.
+const SIZE_MIN: usize = 2;
+/// A commit has queued if it takes this many times as long as a lone one.
+const QUEUED_FACTOR: u64 = 2;
+/// An older commit no longer counts. So the lanes on a stalled disk still send to their followers, and notice the stall.
+const AGE_MAX: Nanos = Nanos::from_millis(100);
+
+/// The small commits of one shard in one data directory. A lane has at most one of them in flight.
+#[derive(Debug)]
+pub struct CommitWindow {
+    /// Limit of commits in flight. `usize::MAX` until a commit has queued, and again after a stall.
+    size: usize,
+    /// Oldest first.
+    in_flight: VecDeque<Flight>,
+    waiting: VecDeque<LaneIndex>,
+    /// Moving average of the time from the start of a lone commit until it is durable.
+    lone_time: Option<Nanos>,
+}
+
+#[derive(Debug)]
+struct Flight {
+    lane: LaneIndex,
+    began_at: Monotonic,
+    /// Other commits that were in flight at its start.
+    others_in_flight: usize,
+}
+
+impl Default for CommitWindow {
+    fn default() -> Self {
+        Self {
+            size: usize::MAX,
+            in_flight: VecDeque::new(),
+            waiting: VecDeque::new(),
+            lone_time: None,
+        }
+    }
+}
+
+impl CommitWindow {
+    /// Counts the lane's next commit as in flight. A full window queues the lane, and returns the time of its retry.
+    pub fn enter(&mut self, now: Monotonic, lane: LaneIndex) -> Result<(), Monotonic> {
+        while self.in_flight.pop_front_if(|flight| flight.began_at + AGE_MAX <= now).is_some() {
+            self.size = usize::MAX;
+        }
+        if self.in_flight.iter().any(|flight| flight.lane == lane) {
+            return Ok(());
+        }
+
+        if let Some(oldest) = self.in_flight.front().filter(|_| !self.has_room()) {
+            if !self.waiting.contains(&lane) {
+                self.waiting.push_back(lane);
+            }
+            return Err(oldest.began_at + AGE_MAX);
+        }
+        self.waiting.retain(|waiting| *waiting != lane);
+        self.in_flight.push_back(Flight {
+            lane,
+            began_at: now,
+            others_in_flight: self.in_flight.len(),
+        });
+        Ok(())
+    }
+
+    /// A commit of this lane is durable.
+    pub fn leave(&mut self, now: Monotonic, lane: LaneIndex) {
+        let index = self.in_flight.iter().position(|flight| flight.lane == lane);
+        let Some(flight) = index.and_then(|index| self.in_flight.remove(index)) else { return };
+
+        let time = (now - flight.began_at).min(AGE_MAX);
+        let lone_time = self.lone_time.get_or_insert(time);
+        if flight.others_in_flight < SIZE_MIN {
+            *lone_time = Nanos((7 * lone_time.0 + time.0) / 8);
+        }
+        if time.0 <= QUEUED_FACTOR * lone_time.0 {
+            self.size = self.size.saturating_add(1);
+        } else if flight.others_in_flight >= SIZE_MIN {
+            // Shrink by one, and at least below the depth at which this commit has queued.
+            self.size = (self.size - 1).min(flight.others_in_flight).max(SIZE_MIN);
+        }
+    }
+
+    /// Takes the lane that has waited longest, if it can enter now.
+    pub fn next_waiting(&mut self) -> Option<LaneIndex> {
+        if self.has_room() { self.waiting.pop_front() } else { None }
+    }
+
+    fn has_room(&self) -> bool {
+        self.in_flight.len() < self.size
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Keeps 12 lanes busy on a disk that starts a commit every `interval_us`, and completes it after `latency_us`.
+    /// Returns the most commits that were in flight, once the window has settled.
+    fn settled_queue(window: &mut CommitWindow, interval_us: u64, latency_us: u64) -> usize {
+        let mut disk = VecDeque::new();
+        let mut free_at = Monotonic(0);
+        let mut now = Monotonic(0);
+        let mut due: Vec<_> = (0..12).map(LaneIndex).collect();
+        let mut commits = [0; 12];
+        let mut queue_max = 0;
+        for count in 0..1_200 {
+            while let Some(lane) = window.next_waiting().or_else(|| due.pop()) {
+                if window.enter(now, lane).is_ok() {
+                    let start = free_at.max(now);
+                    free_at = start + Nanos(interval_us * 1_000);
+                    disk.push_back((start + Nanos(latency_us * 1_000), lane));
+                }
+            }
+            if count > 600 {
+                queue_max = queue_max.max(disk.len());
+            }
+            let (done_at, lane) = disk.pop_front().expect("the disk never idles");
+            now = done_at;
+            window.leave(now, lane);
+            commits[usize::from(lane.0)] += 1;
+            due.push(lane);
+        }
+        assert_eq!(commits, [100; 12], "the lanes take turns");
+        queue_max
+    }
+
+    /// A window that has known its disk to be very fast, and has shrunk.
+    fn smallest_window() -> CommitWindow {
+        CommitWindow { size: SIZE_MIN, lone_time: Some(Nanos(100_000)), ..CommitWindow::default() }
+    }
+
+    #[test]
+    fn queue_stays_short_on_a_disk_with_3000_operations_a_second() {
+        assert!(settled_queue(&mut CommitWindow::default(), 667, 667) <= 7);
+        assert!(settled_queue(&mut smallest_window(), 667, 667) <= 7);
+    }
+
+    #[test]
+    fn all_lanes_commit_at_once_on_a_slow_disk_that_works_in_parallel() {
+        assert_eq!(settled_queue(&mut smallest_window(), 10, 5_000), 12);
+    }
+
+    #[test]
+    fn stalled_disk_holds_the_other_lanes_back_only_for_a_moment() {
+        let mut window = smallest_window();
+        let start = Monotonic(1);
+        let results = [0, 1, 2].map(|lane| window.enter(start, LaneIndex(lane)));
+        assert_eq!(results, [Ok(()), Ok(()), Err(start + AGE_MAX)]);
+        assert!((2..12).all(|lane| window.enter(start + AGE_MAX, LaneIndex(lane)).is_ok()));
+    }
+}
