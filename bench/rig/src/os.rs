@@ -52,6 +52,16 @@ pub fn lowest_priority() -> io::Result<()> {
     Ok(process::setpriority_process(None, 19)?)
 }
 
+/// Makes the calling thread give up its core as soon as an ordinary thread wakes.
+///
+/// [`lowest_priority`] does not: such a thread finishes its time slice, and 70 of them weigh as much as an ordinary one.
+pub fn run_only_when_idle() -> io::Result<()> {
+    // SAFETY: the struct has only integers.
+    let parameters: libc::sched_param = unsafe { std::mem::zeroed() };
+    // SAFETY: the call only reads the parameters. On Linux it concerns only this thread.
+    check(unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &parameters) })
+}
+
 /// Raises the limit of open descriptors to `wanted`.
 ///
 /// # Errors

@@ -238,7 +238,7 @@ impl Application<'_> {
 
     fn run_client(&self, client: i32) {
         // The victim must wait only for the broker, and not for the bench's own threads.
-        _ = os::lowest_priority();
+        _ = os::run_only_when_idle();
         while !self.state().is_stopped {
             if let Err(error) =
                 self.connect().and_then(|connection| self.use_connection(connection, client))
@@ -382,7 +382,9 @@ impl Served {
 impl fmt::Display for Served {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rate = megabytes((self.bytes as f64 / self.time.as_secs_f64()) as u64);
-        write!(f, "{} requests served, {rate}/s", thousands(self.requests as f64))?;
+        let requests = thousands(self.requests as f64);
+        let requests_per_second = self.requests as f64 / self.time.as_secs_f64();
+        write!(f, "{requests} requests served, {requests_per_second:.1} and {rate} a second")?;
         match &self.first_failure {
             Some(first) => write!(f, "; {} failed, first {first}", thousands(self.failures as f64)),
             None => Ok(()),
