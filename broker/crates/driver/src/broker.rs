@@ -162,7 +162,7 @@ impl Driver {
             broker.gate = Some(gate.map_err(StartError::thread)?);
         }
         let devices = Devices::of(&directories);
-        let worker = bucket::new_worker(&directories);
+        let worker = bucket::new_worker(&directories, &cores);
         let parts =
             shard_configs.into_iter().zip(mailboxes).zip(receivers.into_iter().zip(executors));
         for (shard, ((shard_config, mailbox), (command_receiver, executor))) in parts.enumerate() {

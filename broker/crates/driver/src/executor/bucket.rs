@@ -15,12 +15,19 @@ pub struct BucketHandle {
     shard: ShardHandle,
 }
 
-/// The worker's thread will run on the cores of the calling thread, and not on that of the shard that starts it.
-pub fn new_worker(directories: &Directories) -> Arc<Worker> {
-    let cores = allowed_cores();
+/// The worker's threads will run on the cores of the calling thread, and not on that of the shard that starts them.
+pub fn new_worker(directories: &Directories, shard_cores: &[Option<usize>]) -> Arc<Worker> {
+    let cores = spare_or_all(allowed_cores(), shard_cores);
     let paths = directories.iter().map(|(_, path)| path.to_owned()).collect();
     // A sandbox may forbid the call. Then no shard is pinned either.
     Arc::new(Worker::new(paths, move || _ = pin_thread(&cores)))
+}
+
+/// The kernel spreads the dozens of threads that read a directory evenly, and so would put some beside each shard.
+fn spare_or_all(cores: Vec<usize>, shard_cores: &[Option<usize>]) -> Vec<usize> {
+    let mut spare = cores.clone();
+    spare.retain(|core| !shard_cores.contains(&Some(*core)));
+    if spare.is_empty() { cores } else { spare }
 }
 
 impl BucketHandle {
@@ -33,5 +40,16 @@ impl BucketHandle {
         self.worker.submit(url, order, move |result| {
             shard.send(Command::BucketDone(op, Box::new(result)))
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn worker_shares_cores_with_shards_only_if_no_core_is_spare() {
+        assert_eq!(spare_or_all(vec![0, 1, 2], &[Some(0), Some(2)]), [1]);
+        assert_eq!(spare_or_all(vec![0, 1], &[Some(0), Some(1)]), [0, 1]);
     }
 }
