@@ -156,11 +156,7 @@ impl Driver {
         let mailboxes = Mailbox::connect_all(shards).map_err(StartError::thread)?;
         let handles = (0..shards).map(|_| ShardHandle::new().map_err(StartError::thread));
         let (handles, receivers): (Vec<_>, Vec<_>) = handles.collect::<Result<_, _>>()?;
-        if let Some(keyring) = broker.keyring() {
-            let gate_config = GateConfig::new(config, connection_limits.preambles * shards);
-            let gate = Gate::start(gate_config, keyring, handles.clone());
-            broker.gate = Some(gate.map_err(StartError::thread)?);
-        }
+        broker.start_gate(config, connection_limits, &handles).map_err(StartError::thread)?;
         let devices = Devices::of(&directories);
         let worker = bucket::new_worker(&directories, &cores);
         let parts =
@@ -168,6 +164,7 @@ impl Driver {
         for (shard, ((shard_config, mailbox), (command_receiver, executor))) in parts.enumerate() {
             let setup = Setup {
                 shard,
+                budget_bytes: shard_config.memory_bytes,
                 machine: machine(shard_config),
                 directories: directories.clone(),
                 devices: devices.clone(),
@@ -208,6 +205,20 @@ impl Driver {
             monitor.start(broker.handles(), broker.keyring(), config.admin.series_max as usize);
         broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);
         Ok(broker)
+    }
+
+    /// Starts the thread for handshakes and logins, if the broker has a cluster key.
+    fn start_gate(
+        &mut self,
+        config: &Config,
+        limits: ConnectionLimits,
+        shards: &[ShardHandle],
+    ) -> std::io::Result<()> {
+        if let Some(keyring) = self.keyring() {
+            let gate_config = GateConfig::new(config, limits.preambles * shards.len());
+            self.gate = Some(Gate::start(gate_config, keyring, shards.to_vec())?);
+        }
+        Ok(())
     }
 
     /// Starts the threads that measure the data directories, and that check the names of open files.
