@@ -2,6 +2,10 @@
 //!
 //! A message for another broker goes through shard 0 of both. Any message may be lost.
 
+use std::collections::VecDeque;
+
+use corelog_base::io::bucket::{BucketDone, BucketResult};
+use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Nanos;
 use corelog_controller::view::lane_shard;
 use corelog_history::cut::{CutAddress, CutMessage};
@@ -13,11 +17,30 @@ use crate::Cx;
 use crate::cluster::Proposer;
 use crate::step::effect::Effect;
 use crate::step::message::ShardMessage;
+use crate::step::turns::Demand;
+use crate::step::work::cost;
 
 /// Size of a pack, if the shard has the memory for it.
 const PACK_BYTES_MAX: usize = 16 << 20;
 /// Intervals of retention between two searches for expired records in the bucket. Each search costs requests.
 const UPKEEP_TICKS: u64 = 60;
+/// A larger read waits for a slice, in which it is divided among its readers and checksummed.
+const PROMPT_READ_BYTES_MAX: usize = 64 << 10;
+
+/// The results of large reads, oldest first. Their orders still count as in flight, which bounds them.
+#[derive(Debug, Default)]
+pub(super) struct ArrivedReads(VecDeque<(OpId, BucketResult)>);
+
+impl ArrivedReads {
+    #[inline]
+    pub fn demand(&self) -> Demand {
+        Demand::slice_if(!self.0.is_empty())
+    }
+}
+
+fn read_bytes(result: &BucketResult) -> usize {
+    if let Ok(BucketDone::Read(bytes)) = result { bytes.len() } else { 0 }
+}
 
 /// The bucket, as the view lets the lanes use it. `None` until the cluster has claimed one.
 pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
@@ -40,6 +63,25 @@ fn pack_bytes(cx: &Cx<'_>) -> usize {
 }
 
 impl Parts {
+    pub(super) fn on_bucket_result(&mut self, cx: &mut Cx<'_>, op: OpId, result: BucketResult) {
+        if read_bytes(&result) > PROMPT_READ_BYTES_MAX {
+            return self.bucket_reads.0.push_back((op, result));
+        }
+        cx.bucket.on_done(op, result);
+        self.poll_bucket_work(cx);
+    }
+
+    /// Passes one slice of large reads on. The accounts pay later, when their fetches take the bytes.
+    pub(super) fn take_bucket_reads(&mut self, cx: &mut Cx<'_>) {
+        while cx.work.has_slice()
+            && let Some((op, result)) = self.bucket_reads.0.pop_front()
+        {
+            cx.work.add(cost::copy(read_bytes(&result) as u64));
+            cx.bucket.on_done(op, result);
+        }
+        self.poll_bucket_work(cx);
+    }
+
     /// Continues all work that waits for the bucket.
     pub(super) fn poll_bucket_work(&mut self, cx: &mut Cx<'_>) {
         for lane in self.lanes.data_lanes() {

@@ -111,6 +111,7 @@ pub(crate) struct Parts {
     cuts: Cuts,
     /// The memory of uploads and of reads from the bucket that counts against the budget.
     bucket_bytes: usize,
+    bucket_reads: bucket::ArrivedReads,
     /// Requests with parts on several shards.
     fan_outs: FanOuts,
     /// Requests to other shards that are not answered yet.
@@ -262,10 +263,7 @@ impl Parts {
             Event::Verified { conn, verdict } => self.connections.on_verified(cx, conn, verdict),
             Event::Offloaded => self.on_offloaded(cx),
             Event::Disk { op, done } => self.on_disk(cx, op, done),
-            Event::Bucket { op, result } => {
-                cx.bucket.on_done(op, *result);
-                self.poll_bucket_work(cx);
-            }
+            Event::Bucket { op, result } => self.on_bucket_result(cx, op, *result),
             Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
             Event::AddressesResolved { brokers } => self.on_addresses_resolved(cx, &brokers),
             Event::DirectoriesAged { age } => cx.config.age = age,

@@ -37,6 +37,7 @@ pub(super) fn each_waiter(mut visit: impl FnMut(Waiter)) {
     visit(LONG_EXCHANGES);
     visit(EXCHANGES);
     visit(UNCONFIRMED);
+    visit(BUCKET_READS);
     visit(FETCHES);
     visit(LOOKUPS);
     visit(WATCHES);
@@ -125,6 +126,12 @@ const UNCONFIRMED: Waiter = Waiter {
     demand: |parts, _| parts.unconfirmed.demand(),
     on_turn: Parts::run_confirmed,
     is_idle: |parts| parts.unconfirmed.is_empty(),
+    ..DEFAULTS
+};
+
+const BUCKET_READS: Waiter = Waiter {
+    demand: |parts, _| parts.bucket_reads.demand(),
+    on_turn: Parts::take_bucket_reads,
     ..DEFAULTS
 };
 
