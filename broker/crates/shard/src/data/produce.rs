@@ -41,6 +41,7 @@ use crate::route::unknown_partition;
 use crate::step::admission::Line;
 use crate::step::loan::QUIET_BYTES;
 use crate::step::pause::SmallCommit;
+use crate::step::work::cost;
 use crate::wire::{Connections, Flow, Wait};
 use crate::{Cx, LaneIndex};
 
@@ -411,7 +412,12 @@ impl ProduceHandler<'_> {
             && found.is_some_and(|found| found.rules().allows_plain_append(batch.len));
 
         if let Some(producer) = &producer {
-            let may_be_new_pair = producer.sequence == 0 || is_producer_unknown || is_atomic;
+            let is_first = producer.sequence == 0 || is_producer_unknown;
+            if is_first && !is_transactional {
+                cx.work.add(cost::NEW_PRODUCER);
+            }
+
+            let may_be_new_pair = is_first || is_atomic;
             if may_be_new_pair || self.lanes[lane].log().may_share_producer_id(producer) {
                 let is_coordinated = is_transactional && !is_atomic;
                 self.announce_owner(cx, lane, producer, &new.sender, is_coordinated)?;

@@ -25,8 +25,6 @@ use super::pause::{Pause, SmallCommit};
 
 /// Prompt work after which a step leaves the rest to a slice. It is enough for the fetches of a few consumers.
 const PROMPT_WORK: u64 = SLICE_WORK / 4;
-/// Work of all accounts in a round, from which on new requests of busy accounts with a rival wait for their turn.
-const BUSY_ROUND_WORK: u64 = 2 * SLICE_WORK;
 /// An account's work is forgotten after this multiple of its duration. The account is busy while more than a slice is left.
 const LOAD_FACTOR: u64 = 8;
 const LOAD_BURST: Nanos = Nanos(LOAD_FACTOR * SLICE_WORK);
@@ -51,6 +49,8 @@ pub(crate) mod cost {
     pub const PARTITION: u64 = 250;
     /// A call of the log by a search. It walks the list of the lane's segments, which may be thousands.
     pub const LOOKUP: u64 = 8_000;
+    /// The first batch of a producer in a partition: the entry with its owner, its place in the table, and an eviction.
+    pub const NEW_PRODUCER: u64 = 5_000;
     /// An offset that a group commits, with the encoding of its record for the journal.
     pub const COMMITTED_OFFSET: u64 = 800;
     /// A run of a partition's queues, without its records.
@@ -290,13 +290,12 @@ impl Work {
         let is_contested = now < self.contested_until;
         let spent = if is_contested { payer.by_round.get().at(self.round).current } else { 0 };
 
-        // Busy accounts stop early, so that the round is short and has room left for the quiet ones.
-        let must_yield = is_contested && payer.is_busy(now);
-        if must_yield && self.pause.awaited().is_some() {
+        // The driver reads sockets in the order of their events. If it handled the requests of a busy account on the way,
+        // a quiet account would wait for one request on each of these connections.
+        if is_contested && payer.is_busy(now) {
             return 0;
         }
-        let round_work = if must_yield { BUSY_ROUND_WORK } else { ROUND_WORK };
-        let left_in_round = round_work.saturating_sub(self.total - self.total_before_round);
+        let left_in_round = ROUND_WORK.saturating_sub(self.total - self.total_before_round);
         left_in_round.min(self.slice(now).saturating_sub(spent))
     }
 

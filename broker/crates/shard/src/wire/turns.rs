@@ -1,7 +1,7 @@
 //! Decides when a connection may handle its bytes.
 //!
-//! New bytes are handled at once while their account has not used up its slice of this round. Otherwise the connection
-//! waits for a turn, unread. So 500 busy connections of one account delay another account as much as one would.
+//! New bytes are handled at once unless their account has used up its slice of this round, or is busy beside a rival. Then
+//! the connection waits for a turn, unread. So 500 busy connections of one account delay another account as much as one would.
 
 use std::rc::Rc;
 

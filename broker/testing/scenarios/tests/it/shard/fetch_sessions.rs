@@ -232,6 +232,8 @@ fn session_whose_watches_find_no_room_waits_in_a_long_poll() {
     let (producer, partitions) = world.orders(1_000);
     let mut consumer = Consumer::of_all(&mut world, 1_000);
     while world.counter(0, "watch_resets") == 0 {
+        // The request of a busy account would wait in a buffer, and leave that room to the consumer afterwards.
+        world.pass(Nanos::from_millis(10));
         let hoarder = world.client(0);
         world.call(hoarder, 1, &watch(&partitions, 0, 0));
     }

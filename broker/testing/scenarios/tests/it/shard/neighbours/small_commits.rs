@@ -84,6 +84,16 @@ fn fetch_of_a_quiet_account_waits_for_no_slice() {
 }
 
 #[test]
+fn new_request_of_a_busy_account_waits_for_a_turn() {
+    let Backlog { mut world, partition, flood, .. } = Backlog::beside("shop");
+    let batches_before = world.counter(0, "batches_in");
+    let turns_before = world.counter(0, "turns");
+    world.queue(flood, &record(partition));
+    world.run_until(|world| world.counter(0, "batches_in") > batches_before);
+    assert!(world.counter(0, "turns") > turns_before);
+}
+
+#[test]
 fn backlog_pauses_for_a_small_commit_but_not_for_a_hanging_disk() {
     let Backlog { mut world, partition, flood, producer } = Backlog::beside("shop");
     world.is_disk_held = true;
