@@ -30,7 +30,7 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 20
-      # For helm, MinIO and mdBook.
+      # For helm and mdBook.
       - uses: mamba-org/setup-micromamba@v2
       - name: Prepare
         run: |

@@ -37,7 +37,7 @@
 //!
 //! Invariants:
 //! - A step is short (I25). Backlogs share one slice in an `Event::Turn`, and costly batches are offloaded.
-//! - A step looks only at the lanes that it has changed, or that have work left. Only timers visit all lanes.
+//! - An ordinary step looks only at the lanes that it has changed, or that have work left.
 //! - Every request is answered as long as its connection lives, except produce requests of level `none`.
 
 #![forbid(unsafe_code)]

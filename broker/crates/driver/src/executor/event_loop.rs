@@ -7,7 +7,7 @@
 //! 2. the write is complete ─▶ Disk      ─▶ io_uring_enter submits the flush, and waits
 //! 3. the flush is complete ─▶ Disk, send ─▶ io_uring_enter waits for the next request
 //! ```
-//! Under load each pass serves many records, in all three stages. Decision 40 has the measurements.
+//! Under load each pass serves many records, in all three stages. Decision 40 has the reasons.
 
 use std::rc::Rc;
 use std::time::Instant;

@@ -112,7 +112,7 @@ impl Unconfirmed {
     /// A pass begins at once. The part that its first step leaves over is a backlog.
     #[inline]
     pub fn demand(&self) -> Demand {
-        if self.unchecked.is_empty() { Demand::turn_if(self.wants_pass) } else { Demand::Slice }
+        if self.unchecked.is_empty() { Demand::prompt_if(self.wants_pass) } else { Demand::Slice }
     }
 
     /// Takes the next request to look at.

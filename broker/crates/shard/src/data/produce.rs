@@ -40,7 +40,7 @@ use crate::observe::recorder::Recorder;
 use crate::route::unknown_partition;
 use crate::step::admission::Line;
 use crate::step::loan::QUIET_BYTES;
-use crate::step::pause::SmallCommit;
+use crate::step::pause::QuietCommit;
 use crate::step::work::cost;
 use crate::wire::{Connections, Flow, Wait};
 use crate::{Cx, LaneIndex};
@@ -155,6 +155,7 @@ impl ProduceHandler<'_> {
             self.append_batch(cx, lane, &new)
         };
 
+        // Testing for a busy account first spares most batches the lookup of their payer.
         if cx.work.has_busy_account(cx.now.monotonic)
             && outcome.is_ok()
             && !is_bulk
@@ -331,7 +332,7 @@ impl ProduceHandler<'_> {
         if new.produce.durability.is_durable() {
             let end = self.lanes[lane].log().next_lsn();
             let producer = Some(cx.work.payer(account));
-            cx.work.pause_for(cx.now.monotonic, SmallCommit { lane, end, producer });
+            cx.work.pause_for(cx.now.monotonic, QuietCommit { lane, end, producer });
         }
     }
 

@@ -134,8 +134,8 @@ impl Lane {
         &mut self.log
     }
 
-    /// Whether the next step must look at this lane, even if it does not change it. Each question that is put only to the
-    /// active lanes needs a line here, and its answer must depend on nothing but the lane.
+    /// Whether the lane has work left for the next step. This must list each condition that a caller tests through
+    /// `Lanes::active`, except for deadlines and ticks. A condition may depend only on the lane.
     #[inline]
     pub(super) fn stays_active(&self) -> bool {
         self.log.wants_turn()

@@ -23,7 +23,7 @@ impl Parts {
         if self.connections.is_reviewing() {
             self.connections.continue_review(cx);
         }
-        if self.connections.exchange_demand() == Demand::Turn {
+        if self.connections.exchange_demand() == Demand::Prompt {
             self.run_exchanges(cx);
         }
         if cx.bucket.take_wake() {
@@ -37,7 +37,7 @@ impl Parts {
             // A fetch session reads its changed partitions in the step that has committed them.
             self.run_exchanges(cx);
         }
-        if self.unconfirmed.demand() == Demand::Turn {
+        if self.unconfirmed.demand() == Demand::Prompt {
             self.run_confirmed(cx);
             has_read = true;
         }
@@ -45,11 +45,11 @@ impl Parts {
             self.run_transactions(cx);
             has_read = true;
         }
-        if self.fetches.demand() == Demand::Turn {
+        if self.fetches.demand() == Demand::Prompt {
             self.run_ready_fetches(cx);
             has_read = true;
         }
-        if self.offsets.demand() == Demand::Turn {
+        if self.offsets.demand() == Demand::Prompt {
             self.run_lookups(cx);
             has_read = true;
         }
@@ -72,7 +72,7 @@ impl Parts {
         }
         self.deletions().answer_finished(cx);
         self.merge_parts(cx);
-        if self.connections.exchange_demand() == Demand::Turn {
+        if self.connections.exchange_demand() == Demand::Prompt {
             self.answer_exchanges(cx);
         }
         self.progress_stop(cx);

@@ -19,7 +19,7 @@ use crate::lanes::replication::{
     AppendOutcome, EpochStart, LeaderState, ReceivedEntries, Reopen, StoredVote, VoteEvent,
     send_heartbeats, view_of,
 };
-use crate::step::pause::SmallCommit;
+use crate::step::pause::QuietCommit;
 use crate::{Cx, LaneIndex};
 
 /// The outcome of the batch is open: the next leader may have it or not.
@@ -238,14 +238,14 @@ impl Parts {
             true => AppendOutcome::Part(0),
         };
 
-        // A follower does not know the producers. It takes them for quiet while the whole lane is.
+        // A follower does not know the producers. It treats them as quiet unless the lane receives bulk data.
         let now = cx.now.monotonic;
         target.copy_inflow().add(now, entries.piece.len);
         let is_awaited = entries.piece.len > 0 && !entries.append.may_linger;
         if matches!(outcome, AppendOutcome::All) && is_awaited && !target.copy_inflow().is_bulk(now)
         {
             let end = target.log().next_lsn();
-            cx.work.pause_for(now, SmallCommit { lane, end, producer: None });
+            cx.work.pause_for(now, QuietCommit { lane, end, producer: None });
         }
 
         match outcome {

@@ -55,17 +55,18 @@ impl Parts {
     #[inline(never)]
     fn run_waiters(&mut self, cx: &mut Cx<'_>) {
         cx.work.begin_slice(cx.now.monotonic);
-        // A paused turn makes up for nothing. Otherwise pauses and commits could alternate, and starve the backlogs.
+        // During a pause the backlogs get no slice, so they are still owed one. Otherwise pauses and commits could starve them.
         if cx.work.has_slice() {
             self.turn_order.has_skipped_waiters = false;
         }
 
+        // Visit each waiter once: from `first` to the end, and then from the start.
         let first = self.turn_order.first_waiter;
         for positions in [first..usize::MAX, 0..first] {
             let mut position = 0;
             each_waiter(|waiter| {
                 let had_slice = cx.work.has_slice();
-                let demand_min = if had_slice { Demand::Slice } else { Demand::Turn };
+                let demand_min = if had_slice { Demand::Slice } else { Demand::Prompt };
                 if positions.contains(&position) && (waiter.demand)(self, cx) >= demand_min {
                     (waiter.on_turn)(self, cx);
                     if had_slice && !cx.work.has_slice() {

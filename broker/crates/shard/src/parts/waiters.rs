@@ -152,7 +152,7 @@ const LOOKUPS: Waiter = Waiter {
 
 const WATCHES: Waiter = Waiter {
     demand: |parts, cx| {
-        Demand::turn_if(parts.watches.has_work(&parts.partitions, cx.now.monotonic))
+        Demand::prompt_if(parts.watches.has_work(&parts.partitions, cx.now.monotonic))
     },
     deadline: |parts, cx| Some(parts.watches.next_run()).filter(|at| *at > cx.now.monotonic),
     ..DEFAULTS
@@ -174,7 +174,7 @@ const ROUTED: Waiter = Waiter {
 
 const LOGINS: Waiter = Waiter {
     // No pause may delay the end of a revoked right.
-    demand: |parts, _| Demand::turn_if(parts.connections.is_reviewing()),
+    demand: |parts, _| Demand::prompt_if(parts.connections.is_reviewing()),
     deadline: |parts, _| parts.connections.next_login_wake(),
     on_woken: |parts, cx| parts.connections.wake_logins(cx),
     ..DEFAULTS
@@ -197,7 +197,8 @@ const LOGS: Waiter = Waiter {
     ..DEFAULTS
 };
 
-const BUCKET: Waiter = Waiter { demand: |_, cx| Demand::turn_if(cx.bucket.has_wake()), ..DEFAULTS };
+const BUCKET: Waiter =
+    Waiter { demand: |_, cx| Demand::prompt_if(cx.bucket.has_wake()), ..DEFAULTS };
 
 const CLUSTER: Waiter = Waiter {
     deadline: |parts, _| unless_stopping(parts, Some(parts.connections.links().next_dial_at())),

@@ -73,7 +73,7 @@ pub enum Effect {
         to: ShardId,
         message: Box<ShardMessage>,
     },
-    /// Deliver `Event::Turn` after everything that is ready now.
+    /// Deliver `Event::Turn` after the input of the current or the next pass of the driver's loop.
     Turn,
     /// Deliver `Event::Woken` at this time. Replaces the previous deadline.
     Wake {

@@ -67,8 +67,7 @@ pub enum Event {
     CoreSampled(CoreSample),
     /// The driver's own counters have changed. Always the same names in the same order. Only for reports to the operator.
     DriverCounted { counters: Vec<(&'static str, u64)> },
-    /// Answer to `Effect::Turn`: everything that was ready has been delivered. The shard does the work that it
-    /// postponed.
+    /// Answer to `Effect::Turn`, at the end of a pass of the driver's loop. Under load, input may still be unread.
     Turn,
     /// The deadline of the last `Effect::Wake` has passed.
     Woken,

@@ -18,7 +18,7 @@ const GAP_FACTOR: u64 = 2;
 
 /// The entries that a pause waits for.
 #[derive(Debug)]
-pub(crate) struct SmallCommit {
+pub(crate) struct QuietCommit {
     pub lane: LaneIndex,
     pub end: Lsn,
     /// `None` on a follower, which does not know the producer.
@@ -28,14 +28,14 @@ pub(crate) struct SmallCommit {
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
     /// `None` between two pauses.
-    awaited: Option<SmallCommit>,
+    awaited: Option<QuietCommit>,
     began_at: Monotonic,
     gap_until: Monotonic,
 }
 
 impl Pause {
     /// Begins a pause unless it is too early. A running pause waits for the newer commit, but keeps its deadline.
-    pub fn begin(&mut self, now: Monotonic, commit: SmallCommit) {
+    pub fn begin(&mut self, now: Monotonic, commit: QuietCommit) {
         if now < self.gap_until {
             return;
         }
@@ -46,7 +46,7 @@ impl Pause {
     }
 
     #[inline]
-    pub fn awaited(&self) -> Option<&SmallCommit> {
+    pub fn awaited(&self) -> Option<&QuietCommit> {
         self.awaited.as_ref()
     }
 
@@ -74,7 +74,7 @@ mod tests {
         let mut paused_count = 0;
         for tick in 0..300 {
             let now = Monotonic(tick * PAUSE_MAX.0 / 10);
-            pause.begin(now, SmallCommit { lane: LaneIndex(1), end: Lsn(tick), producer: None });
+            pause.begin(now, QuietCommit { lane: LaneIndex(1), end: Lsn(tick), producer: None });
             if pause.deadline().is_some_and(|deadline| deadline <= now) {
                 pause.end(now);
             }

@@ -33,8 +33,8 @@ pub(crate) enum Demand {
     None,
     /// A backlog needs a slice, and so waits for the end of a pause.
     Slice,
-    /// The work needs a turn, also during a pause. That turn must end the demand, or make progress.
-    Turn,
+    /// The work needs no slice. It goes on in this step or the next turn, also during a pause, and must make progress there.
+    Prompt,
 }
 
 impl Demand {
@@ -44,8 +44,8 @@ impl Demand {
     }
 
     #[inline]
-    pub fn turn_if(has_work: bool) -> Self {
-        if has_work { Self::Turn } else { Self::None }
+    pub fn prompt_if(has_work: bool) -> Self {
+        if has_work { Self::Prompt } else { Self::None }
     }
 }
 
@@ -77,7 +77,7 @@ impl<T> Turns<T> {
         if self.arrived.is_empty() {
             Demand::slice_if(!self.backlog.is_empty())
         } else {
-            Demand::Turn
+            Demand::Prompt
         }
     }
 

@@ -4,7 +4,7 @@
 //!
 //! | Word | Meaning |
 //! | --- | --- |
-//! | round | The time from one `Event::Turn` to the next. The driver looks at all sockets in each round. |
+//! | round | The time from one `Event::Turn` to the next. In each round the driver reads ready sockets for a limited time. |
 //! | slice | The work of a turn for all backlogs, or of one account's new requests in a round. Its last item may exceed the slice. |
 //! | busy | An account that has lately taken more than an eighth of the core. |
 //! | quiet | An account that is not busy, and has no backlog. |
@@ -21,7 +21,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::SLICE_WORK;
 use corelog_base::planted::{Bug, is_planted};
 
-use super::pause::{Pause, SmallCommit};
+use super::pause::{Pause, QuietCommit};
 
 /// Prompt work after which a step leaves the rest to a slice. It is enough for the fetches of a few consumers.
 const PROMPT_WORK: u64 = SLICE_WORK / 4;
@@ -215,7 +215,7 @@ impl Work {
     }
 
     /// Pauses the slices for a commit, if its producer is quiet and another account is busy.
-    pub(crate) fn pause_for(&mut self, now: Monotonic, commit: SmallCommit) {
+    pub(crate) fn pause_for(&mut self, now: Monotonic, commit: QuietCommit) {
         if self.has_busy_account(now) && self.gains_from_pause(now, &commit) {
             // A follower learns only here that the busy account has a rival.
             self.contested_until = now + RIVAL_FOR;
@@ -223,7 +223,7 @@ impl Work {
         }
     }
 
-    fn gains_from_pause(&self, now: Monotonic, commit: &SmallCommit) -> bool {
+    fn gains_from_pause(&self, now: Monotonic, commit: &QuietCommit) -> bool {
         // The commit may need a message that waits on the link to another broker.
         let are_links_waiting =
             self.payers.get(&Account::Reserve).is_some_and(|payer| payer.has_backlog());
@@ -235,7 +235,7 @@ impl Work {
     pub(crate) fn review_pause(
         &mut self,
         now: Monotonic,
-        is_complete: impl FnOnce(&SmallCommit) -> bool,
+        is_complete: impl FnOnce(&QuietCommit) -> bool,
     ) -> Option<Monotonic> {
         let commit = self.pause.awaited()?;
         let is_late = self.pause.deadline()? <= now;

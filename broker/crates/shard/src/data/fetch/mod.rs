@@ -208,7 +208,7 @@ impl FetchHandler<'_> {
             let job = self.fetches.jobs.get(id)?;
             let Some(&wanted) = job.fetch.partitions.get(job.found.len()) else { break };
             if job.is_slice_over(visited_count) {
-                self.pause_pass(cx, id);
+                self.yield_pass(cx, id);
                 return None;
             }
 

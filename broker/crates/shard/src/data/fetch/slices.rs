@@ -13,17 +13,17 @@ use crate::step::work::cost;
 const SLICE_PARTITIONS: u64 = SLICE_WORK / cost::PARTITION;
 
 impl FetchJob {
-    /// Whether the pass pauses after it has visited so many partitions in this turn.
+    /// Whether the pass yields after it has visited so many partitions in this turn.
     #[inline]
     pub(super) fn is_slice_over(&self, visited_count: u64) -> bool {
-        // Only the end of a pass awaits prefetches and loads. It would miss one that has ended during a pause.
+        // Only the end of a pass awaits prefetches and loads. It would miss one that has ended between two slices.
         visited_count >= SLICE_PARTITIONS && !self.cold.is_prefetching() && !self.bucket.has_loads()
     }
 }
 
 impl FetchHandler<'_> {
     /// Queues a fetch for the next slice of its pass.
-    pub(super) fn pause_pass(&mut self, cx: &mut Cx<'_>, id: JobId) {
+    pub(super) fn yield_pass(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
 
         // Other fetches of the account run meanwhile, and must not take the room of the records found so far.
@@ -34,7 +34,7 @@ impl FetchHandler<'_> {
             let count = job.found.len();
             self.enter_waiter_lists(id, count);
         } else {
-            // A later cold partition can still make this fetch a long poll.
+            // This slice enters no waiter lists. If a cold partition later makes the fetch a long poll, it must repeat its pass.
             job.is_stale = true;
         }
         self.fetches.ready.push_back(id);

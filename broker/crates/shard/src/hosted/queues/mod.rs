@@ -181,7 +181,7 @@ impl Queues {
 
     #[inline]
     pub fn demand(&self, now: Monotonic) -> Demand {
-        if self.next_run().is_some_and(|at| at <= now) { Demand::Turn } else { self.due.demand() }
+        if self.next_run().is_some_and(|at| at <= now) { Demand::Prompt } else { self.due.demand() }
     }
 
     pub fn usage(&self) -> Usage {
