@@ -135,6 +135,11 @@ impl Reactor {
         }
     }
 
+    /// Whether the ring has a completion that is not taken yet. Makes no system call. Always false on threads.
+    pub fn has_completions(&self) -> bool {
+        self.ring().is_some_and(Ring::has_completions)
+    }
+
     /// Reports the events of watched descriptors. Wakes the tasks whose socket or timer is ready, and one that has yielded.
     pub fn take_events(&self, report: impl FnMut(u64, EventFlags)) {
         // The ring's poll stays armed until the epoll instance has an event.

@@ -59,7 +59,7 @@ impl Drop for Timer {
 pub(crate) struct Timers {
     tasks: RefCell<BTreeMap<TimerKey, Waker>>,
     created: Cell<u64>,
-    /// It is watched edge-triggered, so each expiry is an event, and it is never read.
+    /// The timerfd is watched edge-triggered, so each expiry is an event, and it is never read.
     alarm: OwnedFd,
     /// In the past if the alarm is not set.
     alarm_at: Cell<Instant>,

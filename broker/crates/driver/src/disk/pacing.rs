@@ -70,7 +70,7 @@ impl Devices {
     }
 }
 
-/// What the pacing remembers of an open file.
+/// An open file's directory, and its recent writes.
 #[derive(Clone, Debug)]
 pub struct PacedFile {
     directory: DirectoryId,
@@ -115,7 +115,7 @@ impl Pacing {
         Self(queues.collect())
     }
 
-    /// Returns an order that need not wait. The others come out of [`Self::next_order`].
+    /// Returns an order that need not wait. Held orders come out of [`Self::next_order`].
     pub fn admit(
         &mut self,
         now: Monotonic,

@@ -37,7 +37,14 @@ pub async fn run(core: Rc<Core>) {
         core.with(|inner| inner.take_events(&reactor));
         core.with(Inner::serve_input);
         core.with(Inner::serve_schedule);
-        let are_tasks_idle = reactor.run_tasks().await;
+        let mut are_tasks_idle = reactor.run_tasks().await;
+
+        // Large transfers come last, and run while the disk has the commits of this pass.
+        if core.with(|inner| inner.connections.has_backlog()) {
+            reactor.submit();
+            core.with(|inner| inner.serve_backlog(&reactor));
+            are_tasks_idle = reactor.run_tasks().await;
+        }
 
         if core.with(|inner| inner.life() == Life::Dead && inner.disks.in_flight() == 0) {
             return;
@@ -74,11 +81,20 @@ impl Inner {
                 Mail::Message(message) => inner.deliver(Event::FromShard { from, message }),
             },
         );
-        for priority in [Priority::New, Priority::Backlog] {
-            self.serve_quantum(
-                |inner| inner.connections.take_ready(priority),
-                Self::serve_connection,
-            );
+        self.serve_quantum(
+            |inner| inner.connections.take_ready(Priority::New),
+            Self::serve_connection,
+        );
+    }
+
+    /// Ends early for a completed write or flush, but always serves one connection.
+    fn serve_backlog(&mut self, reactor: &Reactor) {
+        let began = Instant::now();
+        while let Some(conn) = self.connections.take_ready(Priority::Backlog) {
+            self.serve_connection(conn);
+            if reactor.has_completions() || began.elapsed() >= QUANTUM {
+                return;
+            }
         }
     }
 
@@ -98,7 +114,7 @@ impl Inner {
         }
     }
 
-    /// The turn comes last, so that its commits take the records of the whole pass.
+    /// The turn follows the input, so that its commits take the records of all connections.
     fn serve_schedule(&mut self) {
         if self.schedule.take_due_deadline() {
             self.deliver(Event::Woken);

@@ -18,7 +18,7 @@ use crate::executor::memory::DmaMemory;
 const PIECES_PER_SEND: usize = 64;
 
 /// Bytes that a connection receives or sends at once: about 0.1 ms of copying. Then other work has its turn.
-pub const TRANSFER_BYTES_MAX: usize = 256 << 10;
+pub const TRANSFER_BYTES_MAX: usize = 128 << 10;
 
 /// Connections in the lingering close at the same time. They count towards no other limit.
 const LINGERING_MAX: usize = 256;
@@ -428,6 +428,10 @@ impl Connections {
             connection.is_ready = false;
         }
         Some(conn)
+    }
+
+    pub fn has_backlog(&self) -> bool {
+        !self.ready[Priority::Backlog as usize].is_empty()
     }
 
     pub fn has_ready(&self) -> bool {

@@ -124,7 +124,7 @@ fn remote_addr(address: SocketAddr) -> RemoteAddr {
 }
 
 impl Inner {
-    /// Sends the first bytes at once, and leaves the rest to the loop.
+    /// Sends a short message at once, and leaves a long one to the loop.
     pub(crate) fn send(&mut self, conn: Conn, pieces: &[Piece]) {
         let Some(connection) = self.connections.get(conn) else {
             for piece in pieces {
@@ -138,7 +138,14 @@ impl Inner {
             // The connection already waits for its turn, or for room in the socket.
             return;
         }
-        self.flush(conn);
+
+        // One step may answer many fetches. Their sends would make it several times as long.
+        let bytes: usize = pieces.iter().map(|piece| piece.len as usize).sum();
+        if bytes > TRANSFER_BYTES_MAX {
+            self.connections.push_ready(conn, Priority::Backlog);
+        } else {
+            self.flush(conn);
+        }
     }
 
     fn flush(&mut self, conn: Conn) {
@@ -162,7 +169,7 @@ impl Inner {
         }
     }
 
-    /// Gives a ready connection one turn: it sends what is queued, and then closes or reads once.
+    /// Gives a ready connection one turn: it sends its queued bytes, and then closes or reads once.
     pub fn serve_connection(&mut self, conn: Conn) {
         if self.life() == Life::Dead {
             return;
