@@ -133,10 +133,15 @@ impl Ring {
     fn enter(&self, completions_min: u32) {
         let mut ring = self.ring.borrow_mut();
         let queued = ring.submission().len() as u32;
-        let flags = EnterFlags::GETEVENTS.bits();
+
+        // The armed poll would make the kernel count each wait as iowait, also that of an idle shard.
+        let mut flags = EnterFlags::GETEVENTS;
+        let is_idle = self.slots.borrow().iter().all(|slot| matches!(slot, Slot::Free));
+        flags.set(EnterFlags::NO_IOWAIT, is_idle && ring.params().is_feature_no_iowait());
+
         // SAFETY: the call gets no pointer, and the callers of `push` keep the memory of the entries valid.
         let entered = unsafe {
-            ring.submitter().enter::<libc::sigset_t>(queued, completions_min, flags, None)
+            ring.submitter().enter::<libc::sigset_t>(queued, completions_min, flags.bits(), None)
         };
         let Err(error) = entered else { return };
         match error.raw_os_error() {
