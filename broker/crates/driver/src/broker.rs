@@ -164,7 +164,6 @@ impl Driver {
         for (shard, ((shard_config, mailbox), (command_receiver, executor))) in parts.enumerate() {
             let setup = Setup {
                 shard,
-                budget_bytes: shard_config.memory_bytes,
                 machine: machine(shard_config),
                 directories: directories.clone(),
                 devices: devices.clone(),

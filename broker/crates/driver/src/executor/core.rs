@@ -111,13 +111,13 @@ impl Lifecycle {
 impl Core {
     pub fn new(
         machine: Box<dyn Machine>,
-        mut memory: DmaMemory,
         disks: Disks,
         mailbox: Mailbox,
         gate: Option<GateHandle>,
         helper: Sender<Task>,
         audit: Arc<AuditLog>,
     ) -> Rc<Self> {
+        let mut memory = DmaMemory::new();
         let receive = memory.allocate(RECEIVE_BYTES);
         Rc::new(Self {
             inner: RefCell::new(Inner {

@@ -1,7 +1,7 @@
 //! The pool of buffers that the state machines borrow: DMA memory in power-of-two size classes, each with a free list.
 //!
 //! Buffers come from the executor's registered memory while it lasts, and then from the heap. A freed buffer stays in
-//! its free list, until the idle buffers together exceed their limit, or until it has long been unused.
+//! its free list, until the idle buffers together exceed `IDLE_BYTES_MAX`, or until it has long been unused.
 //!
 //! A disk read returns a buffer of its own. A slot *adopts* such a buffer in place of its block, so that the bytes reach the
 //! socket without a copy. In the same way, a slot keeps the vector in which bytes came from another shard.
@@ -10,10 +10,8 @@ use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
 use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 
-/// The idle blocks of all size classes may take this part of the budget. It does not count them, so they must stay small.
-const IDLE_BUDGET_DIVISOR: usize = 32;
-/// Their limit beside a small budget.
-const IDLE_BYTES_FLOOR: usize = 24 << 20;
+/// Idle bytes of all size classes together. The budget does not count them, so they must stay small beside it.
+const IDLE_BYTES_MAX: usize = 24 << 20;
 /// Bytes of each class that one call of [`DmaMemory::free_unused`] frees, or one larger block. This keeps the call short.
 const FREED_BYTES_MAX: usize = 1 << 20;
 
@@ -63,7 +61,6 @@ struct IdleBlocks {
     classes: Vec<FreeList>,
     /// Sum over all classes.
     bytes: usize,
-    bytes_max: usize,
 }
 
 /// The idle blocks of one size, as a stack.
@@ -113,7 +110,7 @@ impl IdleBlocks {
         self.classes[class_of(block.len())].blocks.push(block);
 
         // The fullest class gives way. So the blocks of an earlier load cannot keep out those of the present one.
-        while self.bytes > self.bytes_max
+        while self.bytes > IDLE_BYTES_MAX
             && let Some(fullest) = self.classes.iter_mut().max_by_key(|class| class.bytes())
             && let Some(block) = fullest.pop()
         {
@@ -150,13 +147,11 @@ fn class_of(bytes: usize) -> usize {
 
 impl DmaMemory {
     /// Must be called on an executor, whose registered memory the pool uses.
-    pub fn new(budget_bytes: usize) -> Self {
-        // A copy into a new block takes four times as long as into a used one, since each page faults.
-        let bytes_max = IDLE_BYTES_FLOOR.max(budget_bytes / IDLE_BUDGET_DIVISOR);
+    pub fn new() -> Self {
         Self {
             slots: Vec::new(),
             free_slots: Vec::new(),
-            idle: IdleBlocks { bytes_max, ..IdleBlocks::default() },
+            idle: IdleBlocks::default(),
             used_bytes: 0,
         }
     }
@@ -319,7 +314,7 @@ mod tests {
     #[test]
     fn slot_keeps_its_capacity_after_a_write_of_a_prefix() {
         on_both_executors(async || {
-            let mut memory = DmaMemory::new(0);
+            let mut memory = DmaMemory::new();
             let slot = memory.allocate(10_000);
             assert_eq!(memory.capacity(slot), 16 << 10);
             memory.bytes_mut(slot)[0] = 7;
@@ -352,7 +347,7 @@ mod tests {
         std::fs::write(&path, &read).unwrap();
         on_both_executors(async || {
             let file = DirectFile::open(&path, OpenMode::default()).await.unwrap();
-            let mut memory = DmaMemory::new(0);
+            let mut memory = DmaMemory::new();
             let [changed, target, written] = [(); 3].map(|()| memory.allocate(read.len()));
             for slot in [changed, target, written] {
                 let bytes = file.read_at(0, read.len()).await.unwrap();
@@ -378,7 +373,7 @@ mod tests {
     #[test]
     fn moved_vector_is_served_in_place_and_copied_before_a_change() {
         on_both_executors(async || {
-            let mut memory = DmaMemory::new(0);
+            let mut memory = DmaMemory::new();
             let bytes = vec![7; 10_000];
             let address = bytes.as_ptr();
             let piece = memory.move_in(bytes);
@@ -396,7 +391,7 @@ mod tests {
     fn pool_shrinks_after_a_burst_to_the_blocks_of_the_steady_load() {
         on_both_executors(async || {
             let bytes = FREED_BYTES_MAX / 4;
-            let mut memory = DmaMemory::new(0);
+            let mut memory = DmaMemory::new();
             let idle_counts = [12, 2, 2, 2, 2, 0].map(|count| {
                 let slots: Vec<Slot> = (0..count).map(|_| memory.allocate(bytes)).collect();
                 slots.into_iter().for_each(|slot| memory.release(slot));
@@ -411,31 +406,21 @@ mod tests {
     fn burst_in_several_sizes_leaves_one_limit_of_idle_blocks() {
         on_both_executors(async || {
             let sizes = [256 << 10, 512 << 10, 1 << 20];
-            let mut memory = DmaMemory::new(0);
-            let burst = sizes.iter().flat_map(|&bytes| vec![bytes; IDLE_BYTES_FLOOR / bytes]);
+            let mut memory = DmaMemory::new();
+            let burst = sizes.iter().flat_map(|&bytes| vec![bytes; IDLE_BYTES_MAX / bytes]);
             let slots: Vec<Slot> = burst.map(|bytes| memory.allocate(bytes)).collect();
             slots.into_iter().for_each(|slot| memory.release(slot));
 
             let kept = sizes.map(|bytes| memory.idle.classes[class_of(bytes)].bytes());
-            assert!(kept.iter().sum::<usize>() <= IDLE_BYTES_FLOOR, "{kept:?}");
-            assert!(kept.iter().all(|&bytes| bytes >= IDLE_BYTES_FLOOR / 4), "{kept:?}");
-        });
-    }
-
-    #[test]
-    fn large_budget_keeps_the_blocks_of_several_large_records() {
-        on_both_executors(async || {
-            let mut memory = DmaMemory::new(2 << 30);
-            let slots = [(); 6].map(|()| memory.allocate(10_000_000));
-            slots.into_iter().for_each(|slot| memory.release(slot));
-            assert_eq!(memory.idle.bytes, 64 << 20);
+            assert!(kept.iter().sum::<usize>() <= IDLE_BYTES_MAX, "{kept:?}");
+            assert!(kept.iter().all(|&bytes| bytes >= IDLE_BYTES_MAX / 4), "{kept:?}");
         });
     }
 
     #[test]
     fn buffers_beyond_the_registered_memory_come_from_the_heap() {
         on_both_executors(async || {
-            let mut memory = DmaMemory::new(0);
+            let mut memory = DmaMemory::new();
             let slots: Vec<Slot> = (0..64).map(|_| memory.allocate(1 << 20)).collect();
             assert_eq!(memory.used_bytes(), 64 << 20);
             for (value, slot) in (0u8..).zip(&slots) {

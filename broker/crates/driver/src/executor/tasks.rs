@@ -19,7 +19,6 @@ use super::event_loop;
 use super::helper::Helper;
 use super::machine::Machine;
 use super::mail::Mailbox;
-use super::memory::DmaMemory;
 use crate::config::FlushMethod;
 use crate::disk::directories::Directories;
 use crate::disk::orders::Disks;
@@ -43,7 +42,6 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 /// What an executor needs to start.
 pub struct Setup {
     pub shard: usize,
-    pub budget_bytes: usize,
     /// Creates the state machine on the executor's thread.
     pub machine: Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
     pub directories: Directories,
@@ -88,9 +86,7 @@ pub async fn run(setup: Setup) {
     };
 
     let disks = Disks::new(directories, setup.devices, setup.flush, setup.reclaimer);
-    let memory = DmaMemory::new(setup.budget_bytes);
-    let core =
-        Core::new(machine(), memory, disks, mailbox, setup.gate, setup.helper.tasks, setup.audit);
+    let core = Core::new(machine(), disks, mailbox, setup.gate, setup.helper.tasks, setup.audit);
     core.with(|inner| {
         inner.listener_names = setup.listener_names;
         inner.bucket = Some(setup.bucket);

@@ -243,7 +243,7 @@ fn send_completes_when_the_kernel_has_its_ciphertext_and_buffers_count_until_the
     let (mut client, mut connection) = fixture.open(b"");
     socket2::SockRef::from(&connection.socket).set_send_buffer_size(4096).unwrap();
     crate::tests::on_threads(async {
-        let (mut memory, data) = (DmaMemory::new(0), pattern(1 << 20));
+        let (mut memory, data) = (DmaMemory::new(), pattern(1 << 20));
         let whole = memory.copy_in(&data);
         memory.retain(whole.slot);
         let pieces = [Piece::new(whole.slot, 0, 9), Piece::new(whole.slot, 9, data.len() - 9)];
@@ -287,7 +287,7 @@ fn incomplete_record_counts_in_the_budget_and_a_damaged_one_ends_the_connection(
     client.sock.write_all(&records).unwrap();
     assert_eq!(read_exactly(&mut connection, 5), b"first");
     crate::tests::on_threads(async {
-        let mut memory = DmaMemory::new(0);
+        let mut memory = DmaMemory::new();
         connection.count_buffers(&mut memory);
         assert!(memory.used_bytes() >= 2_000);
         client.sock.write_all(&[!last]).unwrap();
