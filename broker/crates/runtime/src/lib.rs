@@ -17,6 +17,7 @@ mod buffer;
 mod executor;
 mod file;
 mod net;
+mod park_guard;
 mod poller;
 mod reactor;
 mod ring;

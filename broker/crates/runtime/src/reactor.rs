@@ -21,6 +21,7 @@ use rustix::event::epoll::EventFlags;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+use crate::park_guard::ParkGuard;
 use crate::poller::{Poller, TOKEN_MAX};
 use crate::ring::{CompletionSignal, Ring};
 use crate::scheduler::Scheduler;
@@ -55,6 +56,7 @@ enum Backend {
     IoUring {
         ring: Ring,
         signal: CompletionSignal,
+        guard: RefCell<ParkGuard>,
         spin: Duration,
     },
     /// A duplicate of the epoll instance, which tokio watches.
@@ -90,7 +92,12 @@ impl Reactor {
         let backend = match backend() {
             IoBackend::IoUring => {
                 let signal = CompletionSignal::new()?;
-                Backend::IoUring { ring: Ring::new(&signal)?, signal, spin }
+                Backend::IoUring {
+                    ring: Ring::new(&signal)?,
+                    signal,
+                    guard: RefCell::default(),
+                    spin,
+                }
             }
             IoBackend::Threads => {
                 let epoll = poller.as_fd().try_clone_to_owned()?;
@@ -152,6 +159,13 @@ impl Reactor {
 
     /// Lets the tasks run that are ready. Returns true if all of them wait now.
     pub async fn run_tasks(&self) -> bool {
+        if let Backend::IoUring { guard, .. } = &self.backend {
+            poll_fn(|cx| {
+                guard.borrow_mut().renew(cx);
+                Poll::Ready(())
+            })
+            .await;
+        }
         self.scheduler.run_tasks().await
     }
 

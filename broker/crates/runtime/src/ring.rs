@@ -41,10 +41,8 @@ enum Slot {
 
 impl Ring {
     pub fn new(signal: &CompletionSignal) -> io::Result<Self> {
-        // From Linux 5.19 on, completions can wait for the next system call, and need not interrupt the thread.
         // `DEFER_TASKRUN` would not do: with it, the kernel may signal the eventfd milliseconds after a poll has woken.
-        let ring = IoUring::builder().setup_coop_taskrun().build(ENTRIES);
-        let ring = ring.or_else(|_| IoUring::new(ENTRIES))?;
+        let ring = IoUring::new(ENTRIES)?;
         ring.submitter().register_eventfd(signal.eventfd.as_raw_fd())?;
         Ok(Self {
             ring: RefCell::new(ring),
