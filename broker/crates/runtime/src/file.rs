@@ -20,7 +20,7 @@ use crate::{IoBackend, Reactor, ReadBytes, WriteBytes, backend, io_error, spawn_
 
 /// Longest write on the reactor's ring: a small commit, or the zeros ahead of it. Longer ones gain more from glommio's
 /// registered buffers.
-const RING_WRITE_BYTES_MAX: usize = 128 << 10;
+pub const RING_WRITE_BYTES_MAX: usize = 128 << 10;
 
 /// How a file is opened. The default opens an existing file.
 #[derive(Clone, Copy, Debug, Default)]

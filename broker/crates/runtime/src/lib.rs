@@ -31,7 +31,7 @@ use std::time::Duration;
 pub use buffer::{Buffer, ReadBytes, WriteBytes};
 pub use corelog_tuning::IoBackend;
 pub use executor::{DISK_CALLS_MAX, Executor, ExecutorConfig, backend};
-pub use file::{DirectFile, OpenMode};
+pub use file::{DirectFile, OpenMode, RING_WRITE_BYTES_MAX};
 pub use net::Socket;
 pub use poller::{EVENTS_MAX, TOKEN_MAX};
 pub use reactor::Reactor;

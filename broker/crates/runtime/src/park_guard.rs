@@ -18,19 +18,24 @@ const RENEW_INTERVAL: Duration = Duration::from_millis(5);
 /// Timers of glommio that the loop keeps ahead of itself. They reach the kernel only when glommio parks.
 #[derive(Default)]
 pub(crate) struct ParkGuard {
-    timers: Option<[Timer; 3]>,
-    renewed_at: Option<Instant>,
+    /// `None` before the first pass.
+    armed: Option<Armed>,
+}
+
+struct Armed {
+    timers: [Timer; 3],
+    renew_at: Instant,
 }
 
 impl ParkGuard {
     /// The loop calls this before it yields. A timer that expires wakes the loop.
     pub fn renew(&mut self, cx: &mut Context<'_>) {
         let now = Instant::now();
-        if self.renewed_at.is_some_and(|at| now < at + RENEW_INTERVAL) {
+        if self.armed.as_ref().is_some_and(|armed| now < armed.renew_at) {
             return;
         }
-        self.renewed_at = Some(now);
-        for timer in self.timers.insert(TIMEOUTS.map(Timer::new)) {
+        let armed = Armed { timers: TIMEOUTS.map(Timer::new), renew_at: now + RENEW_INTERVAL };
+        for timer in &mut self.armed.insert(armed).timers {
             // The first poll registers the timer.
             _ = timer.poll(cx);
         }

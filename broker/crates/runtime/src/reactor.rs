@@ -181,7 +181,7 @@ impl Reactor {
         // tokio looks at its pool between any two tasks.
         let Backend::IoUring { ring, signal, .. } = &self.backend else { return };
         ring.arm_poll(self.poller.as_fd());
-        ring.submit();
+        self.submit();
 
         // glommio looks at its rings only when no task is ready, so a yield would not do.
         if self.glommio_calls.get() > 0 {
@@ -203,7 +203,7 @@ impl Reactor {
             }
             Backend::IoUring { ring, signal, .. } => {
                 ring.arm_poll(self.poller.as_fd());
-                ring.submit();
+                self.submit();
                 // Neither of these would raise the signal again.
                 if ring.has_unsubmitted() || ring.has_completions() {
                     signal.raise();

@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use corelog_base::io::disk::{DirectoryId, DiskOrder, FileId, OpId};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_runtime::DISK_CALLS_MAX;
+use corelog_runtime::{DISK_CALLS_MAX, RING_WRITE_BYTES_MAX};
 
 use super::directories::Directories;
 
@@ -31,8 +31,6 @@ const ORDERS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
 const BUDGET_BYTES: u64 = 512 << 10;
 /// A shorter read occupies a device about as long as one of this size.
 const READ_BYTES_MIN: u32 = 32 << 10;
-/// A longer write is a bulk write.
-const UNPACED_WRITE_BYTES_MAX: u32 = 128 << 10;
 /// Longest append that counts as a sign of a quiet producer.
 const SMALL_COMMIT_BYTES_MAX: u32 = 16 << 10;
 /// Small appends in a row that show a quiet producer. A bulk load has single ones too.
@@ -137,7 +135,7 @@ impl Pacing {
                 if paced.count_write(position, len) {
                     queues.bulk_writes.announce_commit(now);
                 }
-                if len > UNPACED_WRITE_BYTES_MAX {
+                if len as usize > RING_WRITE_BYTES_MAX {
                     queues.bulk_writes.hold(file, Charge { op, bytes: len.into() }, order);
                     return None;
                 }
