@@ -43,7 +43,7 @@ pub fn event_number(event: &Event) -> u64 {
 pub fn effect_number(effect: &Effect) -> u64 {
     match effect {
         Effect::Receive { conn, .. } => 21 + (u64::from(conn.index) << 8),
-        Effect::Pause { conn } => 22 + (u64::from(conn.index) << 8),
+        Effect::Pause { conn } | Effect::Prioritize { conn } => 22 + (u64::from(conn.index) << 8),
         Effect::Send { conn, pieces } => {
             23 + (u64::from(conn.index) << 8) + (u64::from(pieces.end - pieces.start) << 32)
         }

@@ -243,6 +243,7 @@ impl Inner {
                 let closing = if after_sends { Closing::AfterSends } else { Closing::Now };
                 self.connections.close(conn, closing);
             }
+            Effect::Prioritize { conn } => self.connections.prioritize(conn),
             Effect::ResetOnClose { conn } => {
                 if let Some(connection) = self.connections.get(conn) {
                     connection.reset_on_close();

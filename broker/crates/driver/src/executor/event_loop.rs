@@ -40,10 +40,12 @@ pub async fn run(core: Rc<Core>) {
         let mut are_tasks_idle = reactor.run_tasks().await;
 
         // Large transfers come last, and run while the disk has the commits of this pass.
-        if core.with(|inner| inner.connections.has_backlog()) {
-            reactor.submit();
-            core.with(|inner| inner.serve_backlog(&reactor));
-            are_tasks_idle = reactor.run_tasks().await;
+        for priority in [Priority::Link, Priority::Backlog] {
+            if core.with(|inner| inner.connections.has_ready_in(priority)) {
+                reactor.submit();
+                core.with(|inner| inner.serve_transfers(priority, &reactor));
+                are_tasks_idle = reactor.run_tasks().await;
+            }
         }
 
         if core.with(|inner| inner.life() == Life::Dead && inner.disks.in_flight() == 0) {
@@ -88,9 +90,9 @@ impl Inner {
     }
 
     /// Ends early for a completed write or flush, but always serves one connection.
-    fn serve_backlog(&mut self, reactor: &Reactor) {
+    fn serve_transfers(&mut self, priority: Priority, reactor: &Reactor) {
         let began = Instant::now();
-        while let Some(conn) = self.connections.take_ready(Priority::Backlog) {
+        while let Some(conn) = self.connections.take_ready(priority) {
             self.serve_connection(conn);
             if reactor.has_completions() || began.elapsed() >= QUANTUM {
                 return;

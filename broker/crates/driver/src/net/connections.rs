@@ -1,9 +1,7 @@
 //! The connections of one shard: where their next bytes are read to, and which bytes are still to be sent.
 
 use std::collections::VecDeque;
-use std::io::{
-    IoSlice, Write, {self},
-};
+use std::io::{self, IoSlice, Write};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 
@@ -116,6 +114,8 @@ pub struct Connection {
     pub closing: Closing,
     /// The connection waits in one of the queues of [`Priority`].
     is_ready: bool,
+    /// The queue in which its large transfers wait.
+    transfer_priority: Priority,
     queue: VecDeque<Outgoing>,
     tls: Option<Box<Tls>>,
     /// Sends that are encrypted in full, but whose ciphertext the kernel has not taken yet.
@@ -139,6 +139,7 @@ impl Connection {
             input: Input::Available,
             closing: Closing::No,
             is_ready: false,
+            transfer_priority: Priority::Backlog,
             queue: VecDeque::new(),
             tls,
             encrypted_sends: 0,
@@ -316,11 +317,13 @@ fn advance(queue: &mut VecDeque<Outgoing>, mut taken: usize, memory: &mut DmaMem
     sends
 }
 
-/// The two queues of connections that have work for the loop. A small request so never waits behind many large transfers.
+/// The queues of connections that have work for the loop. A small request so never waits behind many large transfers.
 #[derive(Clone, Copy, Debug)]
 pub enum Priority {
     /// New input has arrived.
     New,
+    /// Like `Backlog`, for a link to another broker. It carries the small commits of all clients between its large ones.
+    Link,
     /// Input or output was left over, or the connection must close.
     Backlog,
 }
@@ -331,7 +334,7 @@ pub struct Connections {
     entries: Vec<Entry>,
     free: Vec<u32>,
     /// One queue for each [`Priority`].
-    ready: [VecDeque<Conn>; 2],
+    ready: [VecDeque<Conn>; 3],
     /// Has one further reference for each closed connection whose last reply may still be on its way.
     lingering: Rc<()>,
 }
@@ -382,7 +385,7 @@ impl Connections {
     pub fn resume_reading(&mut self, conn: Conn) {
         let Some(connection) = self.get(conn) else { return };
         if connection.reading != Reading::Paused && connection.has_input() {
-            self.push_ready(conn, Priority::Backlog);
+            self.push_transfer(conn);
         }
     }
 
@@ -395,8 +398,8 @@ impl Connections {
         match connection.reading {
             Reading::Shared if input.is_some() => self.push_ready(conn, Priority::New),
             // The bytes continue a large request.
-            Reading::Target(_) if input.is_some() => self.push_ready(conn, Priority::Backlog),
-            _ if connection.has_queue() => self.push_ready(conn, Priority::Backlog),
+            Reading::Target(_) if input.is_some() => self.push_transfer(conn),
+            _ if connection.has_queue() => self.push_transfer(conn),
             _ => {}
         }
     }
@@ -409,11 +412,25 @@ impl Connections {
             connection.closing = closing;
         }
         connection.reading = Reading::Paused;
-        self.push_ready(conn, Priority::Backlog);
+        self.push_transfer(conn);
+    }
+
+    /// Lets the transfers of a link to another broker pass those of clients.
+    pub fn prioritize(&mut self, conn: Conn) {
+        if let Some(connection) = self.get(conn) {
+            connection.transfer_priority = Priority::Link;
+        }
+    }
+
+    /// Queues a connection for the next part of a transfer, or for its close.
+    pub fn push_transfer(&mut self, conn: Conn) {
+        if let Some(priority) = self.get(conn).map(|connection| connection.transfer_priority) {
+            self.push_ready(conn, priority);
+        }
     }
 
     /// Queues a connection for the loop. One that is queued already keeps its place.
-    pub fn push_ready(&mut self, conn: Conn, priority: Priority) {
+    fn push_ready(&mut self, conn: Conn, priority: Priority) {
         if let Some(connection) = self.get(conn)
             && !std::mem::replace(&mut connection.is_ready, true)
         {
@@ -430,8 +447,8 @@ impl Connections {
         Some(conn)
     }
 
-    pub fn has_backlog(&self) -> bool {
-        !self.ready[Priority::Backlog as usize].is_empty()
+    pub fn has_ready_in(&self, priority: Priority) -> bool {
+        !self.ready[priority as usize].is_empty()
     }
 
     pub fn has_ready(&self) -> bool {
@@ -486,5 +503,27 @@ impl Connections {
 
     pub fn drain(&mut self) -> impl Iterator<Item = Connection> {
         self.entries.iter_mut().filter_map(|entry| entry.connection.take())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+
+    #[test]
+    fn transfer_of_a_link_does_not_queue_behind_those_of_clients() {
+        let mut connections = Connections::default();
+        let [client, link] = <[UnixStream; 2]>::from(UnixStream::pair().unwrap())
+            .map(|socket| connections.insert(Connection::new(Stream::plain(socket.into()))));
+        connections.prioritize(link);
+
+        connections.receive(client, None);
+        connections.receive(link, None);
+
+        assert_eq!(connections.take_ready(Priority::Link), Some(link));
+        assert_eq!(connections.take_ready(Priority::Backlog), Some(client));
+        assert!(!connections.has_ready());
     }
 }

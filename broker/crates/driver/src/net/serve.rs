@@ -18,7 +18,7 @@ use corelog_shard::event::Event;
 
 use super::accept::Protocol;
 use super::connections::{
-    Closing, Connection, Flushed, Priority, Reading, Received, Stream, TRANSFER_BYTES_MAX,
+    Closing, Connection, Flushed, Reading, Received, Stream, TRANSFER_BYTES_MAX,
 };
 use super::readiness;
 use super::tls::is_still_trusted;
@@ -142,7 +142,7 @@ impl Inner {
         // One step may answer many fetches. Their sends would make it several times as long.
         let bytes: usize = pieces.iter().map(|piece| piece.len as usize).sum();
         if bytes > TRANSFER_BYTES_MAX {
-            self.connections.push_ready(conn, Priority::Backlog);
+            self.connections.push_transfer(conn);
         } else {
             self.flush(conn);
         }
@@ -153,7 +153,7 @@ impl Inner {
         let mut sent = 0;
         match connection.flush(&mut self.memory, &mut sent, &mut self.counters.send_calls) {
             Flushed::Empty => {}
-            Flushed::Partly => self.connections.push_ready(conn, Priority::Backlog),
+            Flushed::Partly => self.connections.push_transfer(conn),
             Flushed::Blocked => self.counters.sends_blocked += 1,
             Flushed::Broken => self.connections.close(conn, Closing::Now),
         }

@@ -40,6 +40,10 @@ pub enum Effect {
         conn: Conn,
         after_sends: bool,
     },
+    /// The connection is a link to another broker. Its transfers never wait behind the large transfers of clients.
+    Prioritize {
+        conn: Conn,
+    },
     /// The `Close` that follows ends the connection with a TCP reset. The peer may lose bytes that it has not read yet.
     ResetOnClose {
         conn: Conn,

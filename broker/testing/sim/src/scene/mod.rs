@@ -305,7 +305,7 @@ impl World {
                     self.events.push_back((shard, Event::Sent { conn }));
                 }
             }
-            Effect::ResetOnClose { .. } => {}
+            Effect::Prioritize { .. } | Effect::ResetOnClose { .. } => {}
             Effect::Close { conn, after_sends } => {
                 let link = &mut node.links[conn.index as usize];
                 if !link.is_closed && (link.stalled.is_empty() || !after_sends) {

@@ -129,7 +129,7 @@ impl World {
                 let pieces = &pieces[range.start as usize..range.end as usize];
                 self.shard_sends(broker, shard, conn, pieces);
             }
-            Effect::ResetOnClose { .. } => {}
+            Effect::Prioritize { .. } | Effect::ResetOnClose { .. } => {}
             Effect::Close { conn, after_sends } => {
                 self.shard_closes(broker, shard, conn, after_sends)
             }

@@ -149,6 +149,7 @@ impl Connections {
         let mut session = Session::new(cx, conn, peer_of(link.address), Transport::Plain);
         session.role = Role::Dialed { broker, shard };
         self.sessions.insert(session);
+        cx.effects.push(Effect::Prioritize { conn });
         self.send_hello(cx, conn);
         self.order_receive(cx, conn, None);
         self.watch(conn);

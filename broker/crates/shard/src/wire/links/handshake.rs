@@ -21,6 +21,7 @@ use corelog_protocol::peer::{
 use super::copies::{OUTDATED, STILL_RUNNING, says_original_runs};
 use super::{Incoming, LinkState, Links, PeerShard};
 use crate::Cx;
+use crate::step::effect::Effect;
 use crate::wire::Connections;
 use crate::wire::session::{Phase, Role};
 
@@ -358,6 +359,7 @@ impl Connections {
             self.close(cx, older.conn, false);
         }
         self.sessions.set_role(conn, Role::Peer { broker: from.broker, shard: from.shard });
+        cx.effects.push(Effect::Prioritize { conn });
         self.forget_stranger(conn);
         if let Some(session) = self.sessions.answerable(conn) {
             session.phase = Phase::Open;
