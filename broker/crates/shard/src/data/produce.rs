@@ -309,6 +309,7 @@ impl ProduceHandler<'_> {
         if !is_bulk {
             if produce.durability.is_durable() {
                 quiet.on_quiet_batch(now, caller);
+                self.lanes[lane].on_quiet_batch();
             }
             return Ok(());
         }

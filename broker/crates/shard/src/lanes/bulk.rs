@@ -2,6 +2,7 @@
 //!
 //! A record is durable only after all entries before it, and a lane takes about 5 MiB before it is busy. So while a quiet
 //! producer writes to this shard, each lane takes only a *window* of bulk data, and then flushes that first.
+//! Quiet records that have arrived meanwhile get a commit of their own, before the next window.
 //! Without a quiet producer there is no window.
 
 use corelog_api::Caller;
@@ -36,6 +37,9 @@ struct Origin {
 #[derive(Debug, Default)]
 pub struct BulkWindow {
     bytes: u64,
+    /// LSN behind the last bulk batch.
+    bulk_end: Lsn,
+    /// LSN behind the quiet batches that have waited for the bulk data. The next window opens when it is durable.
     end: Lsn,
 }
 
@@ -82,7 +86,21 @@ impl BulkWindow {
             self.bytes = 0;
         }
         self.bytes += u64::from(bytes);
-        self.end = log.next_lsn().next();
+        self.bulk_end = log.next_lsn().next();
+        self.end = self.bulk_end;
+    }
+
+    /// Keeps the next window out of the commit of a quiet batch that is about to be appended.
+    #[inline]
+    pub fn on_quiet_batch(&mut self, log: &Log) {
+        if self.bulk_end > log.next_lsn() {
+            // The log has refused the last bulk batch, or was truncated.
+            *self = Self::default();
+        }
+        // Later quiet batches do not count. Otherwise a steady flow of them would starve the bulk producer.
+        if log.durable_end() < self.bulk_end {
+            self.end = log.next_lsn().next();
+        }
     }
 
     /// The log ends before the window if it has refused the last batch, or was truncated.

@@ -518,6 +518,12 @@ impl Lane {
         self.bulk.has_room(&self.log) || self.state != LaneState::Serving || self.is_led_elsewhere()
     }
 
+    /// Lets the next batch of this lane become durable before the next window for bulk data.
+    #[inline]
+    pub fn on_quiet_batch(&mut self) {
+        self.bulk.on_quiet_batch(&self.log);
+    }
+
     /// Counts a batch in the window for bulk data. Returns false if it must wait for a flush instead.
     pub fn enter_bulk_window(&mut self, bytes: u32) -> bool {
         let has_room = self.has_room_for_bulk();

@@ -132,3 +132,28 @@ fn fetches_and_waiting_connections_share_one_slice() {
     assert_eq!(world.take(flood).len(), FETCH_COUNT);
     assert!(world.step_work_max < 3 * SLICE_WORK / 2, "{}", world.step_work_max);
 }
+
+#[test]
+fn record_behind_a_window_of_bulk_data_is_durable_before_the_next_window_opens() {
+    let mut world = World::with(1, |config| {
+        config.log.segment_bytes = 16 << 20;
+        config.frame_bytes_max = 1 << 20;
+    });
+    let partition = world.orders(1).1[0];
+    let loader = native(&mut world, 0, "loader");
+    let shop = native(&mut world, 0, "shop");
+    let window =
+        produce(partition, Durability::QuorumDurable, 2, &batch(&"z".repeat(600 << 10), 1));
+    world.send(loader, &window);
+    world.commit(shop, partition, &batch("first", 1));
+
+    world.is_disk_held = true;
+    world.send(loader, &window.repeat(2));
+    world.send(shop, &record(partition));
+    let commits_before = world.counter(0, "commits_led");
+    world.release_disk();
+
+    assert_eq!(world.take_one(shop).ack().base_offset.0, 3);
+    assert_eq!(world.committed_end(shop, partition), 5);
+    assert_eq!(world.counter(0, "commits_led") - commits_before, 3);
+}
