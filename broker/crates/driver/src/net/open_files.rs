@@ -1,6 +1,9 @@
 //! Limits connections by the open files of the process. Clients must not use up the descriptors that the log needs: if
 //! no new segment can be created, all appends stop.
 
+/// The kernel's table for this many descriptors takes 1 MiB.
+const RESERVED_DESCRIPTORS_MAX: u64 = 1 << 17;
+
 /// Raises the soft limit of open files to the hard limit, which needs no privilege. Returns the resulting limit.
 fn raise_limit() -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
@@ -14,6 +17,14 @@ fn raise_limit() -> u64 {
         0 => raised.rlim_cur,
         _ => limit.rlim_cur,
     }
+}
+
+/// Grows the kernel's table of descriptors before any client is served. Each doubling waits for an RCU grace period,
+/// which would stop the accepting shard for about 20 ms. The table never shrinks.
+fn reserve_descriptors(open_files_max: u64) {
+    let highest = open_files_max.clamp(1, RESERVED_DESCRIPTORS_MAX) - 1;
+    // If this fails, the table grows when it is needed.
+    _ = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), highest as i32);
 }
 
 /// Limits of one shard that depend on the open files of the process.
@@ -32,6 +43,8 @@ impl ConnectionLimits {
     /// Raises the limit of open files, and derives the limits of each shard from it.
     pub fn new(configured: u32, shards: usize) -> Self {
         let open_files_max = raise_limit();
+        reserve_descriptors(open_files_max);
+
         let limits = Self::from_open_files(configured, open_files_max, shards);
         if limits.connections < configured {
             tracing::warn!(
@@ -75,6 +88,14 @@ mod tests {
         assert_eq!(limits(10_000, 1 << 20, 4).log_files, (1 << 20) - 40_000);
         assert_eq!(limits(10_000, 4_096, 8).preambles, 64);
         assert_eq!(limits(10_000, 0, 8).preambles, 1);
+    }
+
+    #[test]
+    fn table_of_descriptors_has_room_for_all_connections_from_the_start() {
+        let limits = ConnectionLimits::new(10_000, 1);
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let size = status.lines().find_map(|line| line.strip_prefix("FDSize:")).unwrap();
+        assert!(size.trim().parse::<u32>().unwrap() >= limits.connections, "{size}");
     }
 
     #[test]
