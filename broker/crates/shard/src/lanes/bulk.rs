@@ -93,10 +93,9 @@ impl BulkWindow {
     /// Keeps the next window out of the commit of a quiet batch that is about to be appended.
     #[inline]
     pub fn on_quiet_batch(&mut self, log: &Log) {
-        if self.bulk_end > log.next_lsn() {
-            // The log has refused the last bulk batch, or was truncated.
-            *self = Self::default();
-        }
+        // The log may have refused the last bulk batch, or may have been truncated.
+        self.bulk_end = self.bulk_end.min(log.next_lsn());
+
         // Later quiet batches do not count. Otherwise a steady flow of them would starve the bulk producer.
         if log.durable_end() < self.bulk_end {
             self.end = log.next_lsn().next();
