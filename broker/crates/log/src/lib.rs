@@ -35,58 +35,23 @@
 
 #![forbid(unsafe_code)]
 
-mod append;
-mod background;
-mod cache;
 mod clean;
-mod clock;
-mod commit;
-mod common;
 mod compact;
-mod config;
-mod counters;
-mod damage;
-mod disk_copy;
-mod epochs;
-mod erase;
-mod event;
-mod flush;
-mod footer;
 pub mod format;
-mod io;
-mod lane_log;
-mod last_segment;
-mod manifest;
-mod owners;
-mod pace;
-mod part_reader;
-mod partitions;
-mod prepare;
-mod producers;
 mod read;
 mod recover;
-mod refused;
 mod repair;
-mod replica;
-mod reserve;
 mod retention;
-mod scrub;
-mod segment;
-mod segments;
-mod serve;
-mod settings;
-mod snapshot;
-mod tail;
+mod state;
+mod step;
+mod store;
 #[cfg(test)]
 mod tests;
 mod tier;
-mod transactions;
-mod upkeep;
-mod writer;
-mod zero_fill;
+mod wiring;
+mod write;
 
-use common::{Common, Purpose};
-pub use config::{Compaction, LogConfig, Retention, Thinning};
+pub use clean::erase::ErasureState;
 use corelog_base::account::Account;
 use corelog_base::io::disk::{DiskDone, DiskOrder, OpId};
 use corelog_base::io::random::Random;
@@ -95,41 +60,39 @@ use corelog_base::lane_log::Resume;
 use corelog_protocol::entry::{EntryHeader, EntryKind, LOCAL_PARTITION};
 use corelog_protocol::ids::{Epoch, Lsn, PartitionId};
 use corelog_protocol::produce::PreviousSequence;
-pub use counters::LogCounters;
-use damage::{Damage, GapState};
-pub use disk_copy::CopyState;
-use disk_copy::DiskCopy;
-pub use erase::ErasureState;
-pub use event::{
-    AppendError, Appended, Body, CopyError, LaneRead, Located, LogEvent, LogFailure, LogSpace,
-    Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, PartitionBounds, PartitionBytes, Read,
-    ReadId, RecoveryReport, Replayed,
-};
 pub use format::transactions::{LaneTransaction, TransactionEntry, TransactionNumber};
-pub use io::{Io, OpIds};
-use last_segment::LastSegment;
-use manifest::ManifestFile;
-use partitions::Partitions;
-use producers::Producers;
-pub use producers::{DedupResult, KnownBatch, ProducerCounts, ProducerInfo};
 use read::Reads;
 pub use read::{ColdFetch, ColdPartition, Prefetch, TimestampFilter};
 pub use recover::walk::{Item, WalkedCommit, Walker};
 use recover::{Recovered, Recovery, RecoveryContext};
-use refused::RefusedAppends;
-use replica::ReplicaState;
-use segments::Segments;
-pub use settings::{FlushMethod, LogSettings};
-pub use snapshot::LaneSnapshot;
-use tail::Tail;
+use repair::damage::{Damage, GapState};
+use state::partitions::Partitions;
+use state::producers::Producers;
+pub use state::producers::{DedupResult, KnownBatch, ProducerCounts, ProducerInfo};
+pub use state::snapshot::LaneSnapshot;
+use state::tail::Tail;
+pub use state::transactions::{AtomicHistory, Transactions};
+pub use step::{
+    AppendError, Appended, Body, Compaction, CopyError, FlushMethod, Io, LaneRead, Located,
+    LogConfig, LogCounters, LogEvent, LogFailure, LogSettings, LogSpace, Lookup, LossKind,
+    LostFile, NO_PARTITION, NewEntry, OpIds, PartitionBounds, PartitionBytes, Read, ReadId,
+    RecoveryReport, Replayed, Retention, Thinning,
+};
+use step::{Common, Purpose};
+pub use store::disk_copy::CopyState;
+use store::disk_copy::DiskCopy;
+use store::manifest::ManifestFile;
+use store::segments::Segments;
 use tier::Tier;
 pub use tier::{
     BucketAccess, CutProgress, LaneRestore, ReadFailure, RestoreTarget, RestoredFile, TierStatus,
     Tiering, UploadFailure,
 };
-pub use transactions::{AtomicHistory, Transactions};
-use upkeep::Upkeep;
-use writer::Writer;
+use wiring::replica::ReplicaState;
+use wiring::upkeep::Upkeep;
+use write::last_segment::LastSegment;
+use write::refused::RefusedAppends;
+use write::writer::Writer;
 
 /// Lifecycle of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,7 +9,7 @@ use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
 use crate::format::footer::SegmentIndex;
-use crate::partitions::Partitions;
+use crate::state::partitions::Partitions;
 
 #[derive(Debug)]
 pub struct LiveMap {

@@ -10,6 +10,7 @@
 //! Read next: `plan` chooses segments, `rewrite` replaces them, `removal` removes old files.
 //! `broker/docs/internals/decisions/0010` has the reasons.
 
+pub mod erase;
 mod live_map;
 mod output;
 mod plan;
@@ -22,28 +23,26 @@ use corelog_base::io::disk::DiskOrder;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
+use erase::Erasure;
 pub use output::Output;
 use plan::{Candidate, Readiness, choose_run};
 use removal::Removals;
 pub use rewrite::Rewrite;
 use rewrite::Stage;
 
-use super::common::{Common, Purpose};
-use super::compact::Compactor;
-use super::damage::Damage;
-use super::erase::Erasure;
-use super::format::COMMITS_START;
-use super::manifest::ManifestFile;
-use super::pace::Priority;
-use super::partitions::Partitions;
-use super::read::{ReadContext, Reads};
-use super::repair::RepairCounts;
-use super::retention::Retainer;
-use super::segment::{CleaningState, IndexLocation, SealedSegment};
-use super::segments::Segments;
-use super::tail::Tail;
-use super::writer::Writer;
-use super::{Io, LaneRead};
+use crate::compact::Compactor;
+use crate::format::COMMITS_START;
+use crate::read::{ReadContext, Reads};
+use crate::repair::RepairCounts;
+use crate::repair::damage::Damage;
+use crate::retention::Retainer;
+use crate::state::partitions::Partitions;
+use crate::state::tail::Tail;
+use crate::step::{Common, Io, LaneRead, Priority, Purpose};
+use crate::store::manifest::ManifestFile;
+use crate::store::segment::{CleaningState, IndexLocation, SealedSegment};
+use crate::store::segments::Segments;
+use crate::write::writer::Writer;
 
 /// Ticks for which a half-alive segment waits, since the rest often expires soon. Emptier segments wait less.
 const WAIT_TICKS: u64 = 120;

@@ -8,13 +8,14 @@ use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{EntryHeader, EntryKind, GAP_BODY, GAP_LSNS_MAX, LOCAL_PARTITION};
 use corelog_protocol::ids::{LaneId, Lsn, Offset};
 
-use crate::Body;
-use crate::commit::OpenCommit;
-use crate::epochs::Epochs;
-use crate::format::checkpoint::{self, CheckpointImage};
+use crate::format::checkpoint;
+use crate::format::checkpoint::CheckpointImage;
 use crate::format::footer::SegmentIndex;
-use crate::partitions::Partitions;
-use crate::segment::{ActiveSegment, Indexed};
+use crate::state::epochs::Epochs;
+use crate::state::partitions::Partitions;
+use crate::step::Body;
+use crate::store::segment::{ActiveSegment, Indexed};
+use crate::write::commit::OpenCommit;
 
 /// Size of a commit, in bytes. A producer's commit may have to wait behind one: 0.2 ms at 1.3 GB/s.
 const COMMIT_BYTES: usize = 256 << 10;

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use crate::segment::POINTS_TARGET;
+use crate::store::segment::POINTS_TARGET;
 
 /// A sealed segment, as the choice sees it.
 #[derive(Clone, Copy, Debug)]

@@ -6,11 +6,10 @@ use std::collections::VecDeque;
 use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::io::time::Monotonic;
 
-use crate::common::{Common, Purpose};
 use crate::format::name;
-use crate::prepare::Spare;
-use crate::segment::SealedSegment;
-use crate::{Io, LogFailure};
+use crate::step::{Common, Io, LogFailure, Purpose};
+use crate::store::prepare::Spare;
+use crate::store::segment::SealedSegment;
 
 #[derive(Debug, Default)]
 pub struct Removals {

@@ -18,16 +18,14 @@ use super::CleanContext;
 use super::live_map::LiveMap;
 use super::output::{Blocks, Output};
 use super::source::Source;
-use crate::common::Purpose;
-use crate::epochs::Epochs;
-use crate::footer::footer_blocks;
-use crate::format::footer::{self, SegmentIndex};
+use crate::format::footer::SegmentIndex;
 use crate::format::segment_header::SegmentHeader;
-use crate::format::{COMMITS_START, blocks, is_possible, name};
-use crate::pace::{Pace, Priority};
+use crate::format::{COMMITS_START, blocks, footer, is_possible, name};
 use crate::repair::RepairCounts;
-use crate::segment::{ActiveSegment, IndexLocation, SealedSegment, committed_states};
-use crate::{LaneRead, LogEvent, LogFailure, ReadId};
+use crate::state::epochs::Epochs;
+use crate::step::{LaneRead, LogEvent, LogFailure, Pace, Priority, Purpose, ReadId};
+use crate::store::footer::footer_blocks;
+use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment, committed_states};
 
 /// Bytes that are written between two flushes. A producer's flush brings them to the medium, too.
 const UNFLUSHED_BYTES_MAX: u32 = 4 << 20;

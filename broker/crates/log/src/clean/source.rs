@@ -15,9 +15,9 @@ use super::CleanContext;
 use super::live_map::LiveMap;
 use super::output::Output;
 use super::thinning::{CostlyBatch, Thinned, Thinner};
-use crate::Body;
 use crate::format::upkeep::UpkeepImage;
-use crate::segment::POINT_EVERY_BYTES;
+use crate::step::Body;
+use crate::store::segment::POINT_EVERY_BYTES;
 
 /// Bytes per read. The first read of a range is shorter, since many ranges have a single batch.
 const READ_BYTES: u32 = 256 << 10;

@@ -27,14 +27,14 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use roaring::RoaringTreemap;
 use scan::{Findings, Scan, ScanState};
 
-use super::format::upkeep::{CompactionPoint, Tombstones, UpkeepImage};
-use super::partitions::{Partition, Partitions};
-use super::read::{ReadContext, Reads};
-use super::segment::SealedSegment;
-use super::{Compaction, LogConfig, ReadId, Thinning};
 use crate::format::checkpoint::CheckpointImage;
+use crate::format::upkeep::{CompactionPoint, Tombstones, UpkeepImage};
+use crate::read::{ReadContext, Reads};
+use crate::state::partitions::{Partition, Partitions};
+use crate::state::transactions::Transactions;
+use crate::step::{Compaction, LogConfig, ReadId, Thinning};
+use crate::store::segment::SealedSegment;
 use crate::tier::BucketNeeds;
-use crate::transactions::Transactions;
 
 /// Ticks between the end of a partition's scan and its next round, at least, unless the greatest lag is shorter.
 const COOLDOWN_TICKS: u64 = 10;

@@ -24,11 +24,10 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use roaring::RoaringTreemap;
 
 use super::digest::Digest;
-use crate::clock::corrected_time;
 use crate::format::upkeep::{CompactionPoint, Tombstones};
-use crate::pace::{Pace, Priority};
 use crate::read::{ReadContext, Reads};
-use crate::{Read, ReadId, Thinning};
+use crate::state::clock::corrected_time;
+use crate::step::{Pace, Priority, Read, ReadId, Thinning};
 
 /// Bytes per read. Each record costs a search in the table of keys, so reads are small to keep steps short.
 const READ_BYTES: u32 = 64 << 10;

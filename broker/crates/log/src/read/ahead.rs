@@ -13,7 +13,7 @@ use super::gather::{Gather, Receiver};
 use super::place::{ReadableSegment, locate_want};
 use super::plan::Want;
 use super::{ReadContext, Reads, reads_max};
-use crate::partitions::Partition;
+use crate::state::partitions::Partition;
 
 /// Fetches that are read ahead for a consumer of a single partition. One alone would not keep the disk busy.
 const DEPTH: u32 = 4;

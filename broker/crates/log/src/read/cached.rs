@@ -7,10 +7,10 @@ use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Lsn, Offset};
 
 use super::hand_out;
-use crate::cache::{CachedCommit, TailCache};
-use crate::event::LaneRead;
 use crate::format::commit_header::COMMIT_HEADER_BYTES;
-use crate::partitions::Partition;
+use crate::state::partitions::Partition;
+use crate::step::LaneRead;
+use crate::write::cache::{CachedCommit, TailCache};
 
 /// Hands out the cached batches of a partition in the range `offsets`: about `bytes_max` bytes, and at least one
 /// batch. Returns the number of bytes.

@@ -19,10 +19,9 @@ use super::place::{ReadableSegment, points_in_memory};
 use super::plan::{Plan, Want};
 use super::sieve::{Batches, Halt, Sieve};
 use super::{PIECE_BYTES, ReadContext, Reads, Target, first_piece, hand_out};
-use crate::common::Purpose;
-use crate::event::{LogEvent, Read, ReadId};
 use crate::format::pages::Points;
-use crate::segment::SealedSegment;
+use crate::step::{LogEvent, Purpose, Read, ReadId};
+use crate::store::segment::SealedSegment;
 
 /// Disk orders that the gathers of a log share. Each may have one. The driver runs 64 at once, and commits must not wait.
 const ORDERS_MAX: usize = 16;

@@ -14,12 +14,11 @@ use super::place::{
 use super::{
     Job, PIECE_BYTES, READ_ENDS_MAX, ReadContext, ReadEnd, ReadOutcome, Reads, Target, release_all,
 };
-use crate::clock::corrected_time;
-use crate::common::Purpose;
-use crate::event::{LaneRead, Located, LogEvent, Lookup, Read, ReadId};
 use crate::format::blocks;
 use crate::format::footer::IndexPoint;
 use crate::format::pages::Points;
+use crate::state::clock::corrected_time;
+use crate::step::{LaneRead, Located, LogEvent, Lookup, Purpose, Read, ReadId};
 
 impl Reads {
     /// Starts a read from the disk, with a first piece of `piece_bytes`. `None` if too many reads wait already.

@@ -43,15 +43,14 @@ use place::{ReadableSegment, locate_time, locate_want, segment_with};
 use shelf::Shelf;
 pub use timestamps::TimestampFilter;
 
-use super::common::Common;
-use super::event::{LaneRead, Located, LogEvent, Lookup, Read, ReadId};
-use super::format::{COMMITS_START, blocks};
-use super::partitions::{Partition, Partitions};
-use super::segment::POINT_EVERY_BYTES;
-use super::segments::Segments;
-use super::tail::Tail;
-use super::writer::Writer;
-use super::{Io, LogConfig, clock};
+use crate::format::{COMMITS_START, blocks};
+use crate::state::clock;
+use crate::state::partitions::{Partition, Partitions};
+use crate::state::tail::Tail;
+use crate::step::{Common, Io, LaneRead, Located, LogConfig, LogEvent, Lookup, Read, ReadId};
+use crate::store::segment::POINT_EVERY_BYTES;
+use crate::store::segments::Segments;
+use crate::write::writer::Writer;
 
 /// Reads of one log that may wait for the disk at the same time.
 const READS_MAX: usize = 64;

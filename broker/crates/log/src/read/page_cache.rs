@@ -9,7 +9,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 
 use super::{ReadContext, block_start};
 use crate::format::{blocks, pages};
-use crate::segment::SealedSegment;
+use crate::store::segment::SealedSegment;
 
 /// Pages that no read has used for this long give their memory back.
 const LIFETIME: Nanos = Nanos::from_secs(2);

@@ -9,13 +9,13 @@ use corelog_protocol::ids::{Lsn, Offset};
 use super::partition::{PartitionSelection, Question};
 use super::plan::Want;
 use super::{ReadContext, Target};
-use crate::event::LaneRead;
 use crate::format::footer::{IndexPoint, SegmentIndex};
 use crate::format::pages::Points;
-use crate::partitions::{Partition, Partitions};
-use crate::segment::{ActiveSegment, IndexLocation, SealedSegment};
-use crate::segments::Segments;
-use crate::tail::Tail;
+use crate::state::partitions::{Partition, Partitions};
+use crate::state::tail::Tail;
+use crate::step::LaneRead;
+use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment};
+use crate::store::segments::Segments;
 
 /// A segment on disk, and the end of its readable part.
 #[derive(Clone, Copy, Debug)]

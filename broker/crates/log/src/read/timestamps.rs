@@ -12,11 +12,10 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use super::page_cache::PageCache;
 use super::place::ReadableSegment;
 use super::{ReadContext, Reads, Target};
-use crate::Io;
-use crate::event::{Located, Lookup};
 use crate::format::footer::IndexPoint;
 use crate::format::pages::Points;
-use crate::segment::SealedSegment;
+use crate::step::{Io, Located, Lookup};
+use crate::store::segment::SealedSegment;
 
 /// The records that a search by timestamp is interested in.
 #[derive(Clone, Debug)]

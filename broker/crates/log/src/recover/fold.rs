@@ -12,16 +12,18 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::decide::{Accepted, RecoveryDecision};
 use super::walk::Item;
-use crate::epochs::Epochs;
-use crate::format::checkpoint::{self, PartitionImage};
+use crate::format::checkpoint::PartitionImage;
 use crate::format::footer::SegmentIndex;
+use crate::format::producers::KnownBatch;
 use crate::format::upkeep::UpkeepImage;
-use crate::format::{POSITION_MAX, epoch_start, log_start};
-use crate::partitions::Partitions;
-use crate::producers::{KnownBatch, ProducerInfo, Producers};
-use crate::segment::{ActiveSegment, Indexed, SealedSegment};
-use crate::transactions::Transactions;
-use crate::{LogConfig, is_replayed_to_shard};
+use crate::format::{POSITION_MAX, checkpoint, epoch_start, log_start};
+use crate::is_replayed_to_shard;
+use crate::state::epochs::Epochs;
+use crate::state::partitions::Partitions;
+use crate::state::producers::{ProducerInfo, Producers};
+use crate::state::transactions::Transactions;
+use crate::step::LogConfig;
+use crate::store::segment::{ActiveSegment, Indexed, SealedSegment};
 
 /// Limit of the skipped offsets. No partition reaches it, unless the bytes are forged.
 const SKIP_MAX: u64 = POSITION_MAX / 4;

@@ -11,8 +11,8 @@ use corelog_protocol::ids::Lsn;
 use super::decide::{Found, RecoveryDecision};
 use super::decide_replica::UNBOUNDED;
 use super::{FoundSegment, Recovery, RecoveryContext, Step};
-use crate::event::{LossKind, LostFile};
 use crate::format::COMMITS_START;
+use crate::step::{LossKind, LostFile};
 
 impl Recovery {
     /// The first file that this recovery has found to be lost.

@@ -30,21 +30,23 @@ use decide_replica::decide_replica;
 use fold::LogReplay;
 pub use walk::{Item, WalkedCommit, Walker};
 
-use super::common::{Common, Purpose};
-use super::epochs::Epochs;
-use super::event::{LogEvent, LogFailure, LossKind, LostFile, RecoveryReport, Replayed};
-use super::format::footer::{SegmentIndex, Trailer};
-use super::format::manifest::Manifest;
-use super::format::segment_header::SegmentHeader;
-use super::format::upkeep::UpkeepImage;
-use super::format::{COMMITS_START, blocks, name};
-use super::part_reader::PartReader;
-use super::partitions::Partitions;
-use super::producers::Producers;
-use super::repair::Gap;
-use super::segment::{ActiveSegment, IndexLocation, SealedSegment};
-use super::{Io, LaneSnapshot, LogConfig};
-use crate::transactions::Transactions;
+use crate::format::footer::{SegmentIndex, Trailer};
+use crate::format::manifest::Manifest;
+use crate::format::segment_header::SegmentHeader;
+use crate::format::upkeep::UpkeepImage;
+use crate::format::{COMMITS_START, blocks, name};
+use crate::repair::Gap;
+use crate::state::epochs::Epochs;
+use crate::state::partitions::Partitions;
+use crate::state::producers::Producers;
+use crate::state::snapshot::LaneSnapshot;
+use crate::state::transactions::Transactions;
+use crate::step::{
+    Common, Io, LogConfig, LogEvent, LogFailure, LossKind, LostFile, Purpose, RecoveryReport,
+    Replayed,
+};
+use crate::store::part_reader::PartReader;
+use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment};
 
 /// Bytes that one step of a walk reads and checks: 25 µs of CRC.
 const PIECE_BYTES: u64 = 256 << 10;

@@ -3,11 +3,12 @@
 use corelog_base::io::disk::ListedFile;
 
 use super::{FoundSegment, Recovery, RecoveryContext, Step};
-use crate::event::{LogFailure, LossKind};
-use crate::format::footer::{self, Trailer};
+use crate::format::footer::Trailer;
 use crate::format::manifest::Manifest;
-use crate::format::name::{self, Name};
+use crate::format::name::Name;
 use crate::format::segment_header::{SegmentHeader, SegmentHeaderError};
+use crate::format::{footer, name};
+use crate::step::{LogFailure, LossKind};
 
 impl Recovery {
     pub(super) fn on_listed(&mut self, cx: &mut RecoveryContext<'_, '_>, files: Vec<ListedFile>) {

@@ -11,11 +11,9 @@
 use corelog_protocol::ids::Lsn;
 
 use super::{PIECE_BYTES, Recovery, RecoveryContext, Step};
-use crate::LogConfig;
-use crate::common::Purpose;
-use crate::event::LogFailure;
 use crate::format::{COMMITS_START, name};
-use crate::part_reader::PartStep;
+use crate::step::{LogConfig, LogFailure, Purpose};
+use crate::store::part_reader::PartStep;
 
 impl Recovery {
     pub(super) fn order_read(

@@ -5,7 +5,7 @@ use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
 use super::rebuild::{DamagedRange, Rebuild};
 use crate::format::COMMITS_START;
-use crate::recover::WalkedCommit;
+use crate::recover::walk::WalkedCommit;
 
 /// Follows the walk up to the first damaged range.
 #[derive(Debug)]

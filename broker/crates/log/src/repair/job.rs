@@ -7,13 +7,12 @@ use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Epoch, Lsn};
 
 use super::rebuild::{Next, Rebuild};
-use super::{LogFailure, Outcome, Repair, RepairContext, Stage};
-use crate::common::Purpose;
-use crate::epochs::Epochs;
-use crate::event::LogEvent;
+use super::{Outcome, Repair, RepairContext, Stage};
 use crate::format::{COMMITS_START, blocks};
-use crate::part_reader::PartStep;
-use crate::recover::Item;
+use crate::recover::walk::Item;
+use crate::state::epochs::Epochs;
+use crate::step::{LogEvent, LogFailure, Purpose};
+use crate::store::part_reader::PartStep;
 
 /// Bytes of a segment that one step walks through.
 const PIECE_BYTES: u64 = 256 << 10;

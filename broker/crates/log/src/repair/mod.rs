@@ -22,9 +22,11 @@
 //! [`Log::fill_missing`]: super::Log::fill_missing
 //! [`Log::mark_lost`]: super::Log::mark_lost
 
+pub mod damage;
 mod find;
 mod job;
 mod rebuild;
+pub mod scrub;
 
 use corelog_base::io::disk::FileId;
 use corelog_base::io::memory::{Memory, Slot};
@@ -33,12 +35,11 @@ use corelog_protocol::ids::{LaneId, Lsn};
 use find::GapFinder;
 use rebuild::{Rebuild, Salvaged};
 
-use super::common::Common;
-use super::epochs::Epochs;
-use super::part_reader::PartReader;
-use super::read::Reads;
-use super::recover::Walker;
-use super::{Io, LogEvent, LogFailure};
+use crate::read::Reads;
+use crate::recover::walk::Walker;
+use crate::state::epochs::Epochs;
+use crate::step::{Common, Io, LogEvent};
+use crate::store::part_reader::PartReader;
 
 /// A range of durable entries that recovery found to be incomplete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -12,9 +12,9 @@ use corelog_protocol::checksum::Crc;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind, GAP_BODY};
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
-use crate::epochs::Epochs;
 use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
 use crate::format::{blocks, header_repair, is_possible};
+use crate::state::epochs::Epochs;
 
 /// A damaged range, and the entries that belong there.
 #[derive(Clone, Debug)]

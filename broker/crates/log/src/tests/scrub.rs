@@ -5,9 +5,8 @@ use corelog_protocol::ids::Lsn;
 
 use super::replica::{dormant, follow, follower_of, leader, position, replica, resume, started_at};
 use super::rig::{P, Rig, body};
-use crate::event::LaneRead;
-use crate::scrub::Scrub;
-use crate::{LogConfig, LogEvent, Read, ReadId};
+use crate::repair::scrub::Scrub;
+use crate::{LaneRead, LogConfig, LogEvent, Read, ReadId};
 
 fn damaged(rig: &Rig) -> Vec<Lsn> {
     let lsn = |event: &LogEvent| match event {

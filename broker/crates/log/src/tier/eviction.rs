@@ -10,7 +10,7 @@ use super::{Tiering, UploadFailure, rewind};
 use crate::Log;
 use crate::format::tier::TierImage;
 use crate::format::transactions::StoredRange;
-use crate::partitions::Partition;
+use crate::state::partitions::Partition;
 
 /// The tombstones and aborted ranges that the cleaner must leave for the bucket.
 ///

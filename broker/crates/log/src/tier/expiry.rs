@@ -6,9 +6,10 @@ use corelog_base::io::time::Monotonic;
 use corelog_history::{Expiring, Job, find_log_starts};
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use crate::clock::corrected_time_max;
-use crate::partitions::Partition;
-use crate::{Io, Log};
+use crate::Log;
+use crate::state::clock::corrected_time_max;
+use crate::state::partitions::Partition;
+use crate::step::Io;
 
 type FoundStarts = Result<Vec<(PartitionId, Offset)>, BucketError>;
 

@@ -41,7 +41,8 @@ use shelf::Shelf;
 pub use uploader::CutProgress;
 use uploader::Uploader;
 
-use super::{Io, Log, LogEvent};
+use crate::Log;
+use crate::step::{Io, LogEvent};
 
 /// How long a failed read is reported, and how long an unused index stays cached.
 const READ_MEMORY: Nanos = Nanos::from_secs(60);

@@ -25,15 +25,15 @@ use corelog_protocol::ids::{ClusterId, Incarnation, Lsn, Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
 
 use crate::clean::Output;
-use crate::epochs::Epochs;
-use crate::footer::footer_blocks;
-use crate::format::checkpoint::{self, CheckpointImage, PartitionImage};
+use crate::format::checkpoint::{CheckpointImage, PartitionImage};
 use crate::format::segment_header::SegmentHeader;
 use crate::format::tier::TierImage;
 use crate::format::upkeep::Tombstones;
-use crate::format::{footer, name};
-use crate::segment::{ActiveSegment, IndexLocation, POINTS_TARGET, SealedSegment};
-use crate::{Body, NO_PARTITION, PartitionBounds};
+use crate::format::{checkpoint, footer, name};
+use crate::state::epochs::Epochs;
+use crate::step::{Body, NO_PARTITION, PartitionBounds};
+use crate::store::footer::footer_blocks;
+use crate::store::segment::{ActiveSegment, IndexLocation, POINTS_TARGET, SealedSegment};
 
 /// A segment ends with the entry that reaches this size.
 const SEGMENT_BYTES: usize = 64 << 20;

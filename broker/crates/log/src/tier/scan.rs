@@ -15,13 +15,13 @@ use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 
 use super::{BucketAccess, Tiering};
-use crate::format::checkpoint::{self, CheckpointImage};
+use crate::format::checkpoint;
+use crate::format::checkpoint::CheckpointImage;
 use crate::format::tier::{Backup, TierImage};
-use crate::pace::{Pace, Priority};
-use crate::partitions::Partitions;
 use crate::read::{ReadContext, Reads};
-use crate::transactions::Transactions;
-use crate::{LaneRead, ReadId};
+use crate::state::partitions::Partitions;
+use crate::state::transactions::Transactions;
+use crate::step::{LaneRead, Pace, Priority, ReadId};
 
 /// Size of a read, and of one that has to catch up with the producers.
 const READ_BYTES: u32 = 256 << 10;

@@ -10,8 +10,10 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::ReadFailure;
 use super::shelf::FAILURE_LIFETIME;
-use crate::clock::{corrected_time, first_lsn_at};
-use crate::{Io, Located, Log, Lookup, TimestampFilter};
+use crate::Log;
+use crate::read::TimestampFilter;
+use crate::state::clock::{corrected_time, first_lsn_at};
+use crate::step::{Io, Located, Lookup};
 
 /// Searches of a lane at once.
 const SEARCHES_MAX: usize = 64;

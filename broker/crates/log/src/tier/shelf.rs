@@ -19,7 +19,8 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
 
 use super::ReadFailure;
-use crate::{Io, Log, LogEvent, Read};
+use crate::Log;
+use crate::step::{Io, LogEvent, Read};
 
 /// Size of a reader's first load, and of its largest one.
 const LOAD_BYTES_MIN: usize = 256 << 10;

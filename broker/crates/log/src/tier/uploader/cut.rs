@@ -3,7 +3,8 @@
 use corelog_history::point::LanePoint;
 
 use super::{Cut, Point, Stage};
-use crate::{Io, Log};
+use crate::Log;
+use crate::step::Io;
 
 /// The answer of [`Log::store_cut`].
 #[derive(Clone, Copy, Debug)]

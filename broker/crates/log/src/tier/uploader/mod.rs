@@ -31,7 +31,8 @@ use super::scan::{Goal, Haste, Scan, ScanState, Uploaded, publish};
 use super::{BucketAccess, Tiering, UploadFailure, rewind};
 use crate::format::checkpoint::CheckpointImage;
 use crate::format::tier::{Backup, Renewal, TierImage};
-use crate::{Io, LaneRead, Log, ReadId, State};
+use crate::step::{Io, LaneRead, ReadId};
+use crate::{Log, State};
 
 /// Packs of entries at which an upload is due. Each upload also writes a catalog and a root.
 const DUE_PACKS: u64 = 4;

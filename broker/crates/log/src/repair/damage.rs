@@ -1,0 +1,289 @@
+//! Damage below the durable end: which entries are corrupt or missing, and what the log does about it. The scrub and
+//! readers find corrupt entries, recovery finds a gap, and a repair fetches the entries from another replica.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::disk::DiskDone;
+use corelog_base::io::memory::Memory;
+use corelog_base::io::time::Monotonic;
+use corelog_protocol::ids::Lsn;
+
+use super::scrub::Scrub;
+use super::{Gap, Outcome, Repair, RepairContext, Target};
+use crate::state::tail::Tail;
+use crate::step::{Common, LogEvent};
+use crate::store::segment::SealedSegment;
+use crate::store::segments::Segments;
+
+#[derive(Debug, Default)]
+pub struct Damage {
+    /// Durable entries that were found to be unreadable since the start. True: another replica may have the entry.
+    pub corrupt: BTreeMap<Lsn, bool>,
+    pub gap: GapState,
+    /// The repair in progress, of one segment.
+    pub repair: Option<Box<Repair>>,
+    pub scrub: Scrub,
+    /// A corrupt entry that only a rewrite of its segment can repair, and since when it waits for the cleaner.
+    pub needs_rewrite: Option<(Lsn, Monotonic)>,
+    /// The log is running, so that its cleaner can take a repair over.
+    has_cleaner: bool,
+}
+
+/// Durable entries that recovery has found to be missing.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum GapState {
+    #[default]
+    None,
+    Missing(Gap),
+    /// The gap is repaired on disk. The log must be opened again to read those entries.
+    Repaired,
+}
+
+impl Damage {
+    /// The first corrupt entry.
+    pub fn first_corrupt(&self) -> Option<Lsn> {
+        self.corrupt.first_key_value().map(|(lsn, _)| *lsn)
+    }
+
+    /// The first corrupt entry from this LSN on.
+    pub fn next_corrupt(&self, from: Lsn) -> Option<Lsn> {
+        self.corrupt.range(from..).next().map(|(lsn, _)| *lsn)
+    }
+
+    /// The first corrupt entry that can still be repaired.
+    pub fn next_repairable(&self) -> Option<Lsn> {
+        self.corrupt.iter().find(|(_, is_repairable)| **is_repairable).map(|(lsn, _)| *lsn)
+    }
+
+    /// Notes a corrupt entry that was durable. This is not recorded on disk: the next recovery or read finds it again.
+    pub fn on_corrupt(&mut self, common: &mut Common, segments: &Segments, lsn: Lsn) {
+        if self.corrupt.contains_key(&lsn) {
+            return;
+        }
+        self.corrupt.insert(lsn, common.config.replicated);
+        self.scrub.forget_last_search();
+        let sequence = segments.sequence_of(lsn);
+        common.events.push_back(LogEvent::Damaged { lsn, sequence });
+    }
+
+    /// A reader of one partition has met damage in this segment. Searches the segment for the corrupt entry, since
+    /// another replica may have it.
+    pub fn locate(&mut self, common: &Common, segments: &Segments, tail: &Tail, sequence: u64) {
+        let active = segments.active.as_ref().filter(|active| active.sequence == sequence);
+        let (first, end) = match (segments.find_sealed(sequence), active) {
+            _ if !common.config.replicated => return,
+            (Some(sealed), _) => (sealed.first_lsn, sealed.end_lsn.min(tail.durable_end)),
+            (None, Some(active)) => (active.first_lsn, tail.durable_end),
+            (None, None) => return,
+        };
+        if first < end && self.next_corrupt(first).is_none_or(|corrupt| corrupt >= end) {
+            self.scrub.search(sequence, first, end);
+        }
+    }
+
+    /// The segment that holds this entry, once all its entries are durable. Of the active segment, only the durable part.
+    fn segment_with(&self, segments: &Segments, tail: &Tail, lsn: Lsn) -> Option<Target> {
+        let mut target = match (segments.sealed_with(lsn), &segments.active) {
+            (Some(sealed), _) if sealed.end_lsn > tail.durable_end => return None,
+            (Some(sealed), _) => target_of(sealed, sealed.first_lsn, sealed.end_lsn),
+            (None, Some(active)) if active.first_lsn <= lsn && lsn < tail.durable_end => Target {
+                sequence: active.sequence,
+                file: active.file,
+                nonce: active.nonce,
+                first: active.first_lsn,
+                end: tail.durable_end,
+                end_position: active.durable_position,
+                epochs: None,
+                corrupt: Vec::new(),
+                is_gap: false,
+                is_rewritten: false,
+            },
+            (None, _) => return None,
+        };
+        target.epochs = Some(tail.epochs.clone());
+        target.corrupt =
+            self.corrupt.range(target.first..target.end).map(|(lsn, _)| *lsn).collect();
+        Some(target)
+    }
+
+    /// Begins the repair of the next damaged segment, if none is in progress. Only a dormant log repairs its gap.
+    pub fn advance_repair(
+        &mut self,
+        cx: &mut RepairContext<'_, '_>,
+        segments: &Segments,
+        tail: &Tail,
+        is_dormant: bool,
+    ) {
+        self.has_cleaner = !is_dormant;
+
+        // A repair may wait long for a replica that is down. Damage in an older segment goes first.
+        let first = self.next_repairable().filter(|_| !is_dormant);
+        let yields = |repair: &mut Box<Repair>| {
+            repair.is_waiting() && first.is_some_and(|lsn| lsn < repair.target().first)
+        };
+        if let Some(mut repair) = self.repair.take_if(yields) {
+            repair.release(cx.io.memory);
+        }
+        if self.repair.is_some() || self.needs_rewrite.is_some() {
+            return;
+        }
+
+        let corrupt = self.next_repairable().and_then(|lsn| self.segment_with(segments, tail, lsn));
+        let target = corrupt.or_else(|| match self.gap {
+            GapState::Missing(gap) if is_dormant => {
+                let sealed = segments.find_sealed(gap.sequence)?;
+                let end_position = sealed.file_bytes;
+                Some(Target { end_position, is_gap: true, ..target_of(sealed, gap.first, gap.end) })
+            }
+            _ => None,
+        });
+        if let Some(target) = target {
+            let mut repair = Box::new(Repair::new(cx.common.config.lane, target));
+            repair.walk_on(cx);
+            self.keep_repair(cx, tail, repair);
+        }
+    }
+
+    /// A disk order of the repair is complete.
+    pub fn on_repair_done(
+        &mut self,
+        cx: &mut RepairContext<'_, '_>,
+        tail: &Tail,
+        done: &DiskDone,
+        is_closing: bool,
+    ) {
+        let Some(mut repair) = self.repair.take() else { return };
+        if cx.common.failure.is_some() || is_closing {
+            repair.abandon();
+        }
+        repair.on_done(cx, done);
+        self.keep_repair(cx, tail, repair);
+    }
+
+    /// Lets `change` continue a repair that waits for a missing entry. `None` if there is none, or the log must not write
+    /// any more.
+    pub fn continue_repair<T>(
+        &mut self,
+        cx: &mut RepairContext<'_, '_>,
+        tail: &Tail,
+        change: impl FnOnce(&mut Repair, &mut RepairContext<'_, '_>) -> T,
+    ) -> Option<T> {
+        if cx.common.failure.is_some() {
+            return None;
+        }
+        let mut repair = self.repair.take_if(|repair| repair.is_waiting())?;
+        let result = change(&mut repair, cx);
+        self.keep_repair(cx, tail, repair);
+        Some(result)
+    }
+
+    /// Keeps a repair, or reports its result if it is over.
+    fn keep_repair(
+        &mut self,
+        cx: &mut RepairContext<'_, '_>,
+        tail: &Tail,
+        mut repair: Box<Repair>,
+    ) {
+        let Some(outcome) = repair.outcome() else {
+            self.repair = Some(repair);
+            return;
+        };
+
+        repair.release(cx.io.memory);
+        let Target { sequence, is_gap, ref corrupt, .. } = *repair.target();
+        match outcome {
+            Outcome::Abandoned => return,
+            Outcome::Partial => {}
+            Outcome::Intact => self.corrupt.retain(|lsn, _| !corrupt.contains(lsn)),
+            // Below a lane checkpoint, the replicas may have different versions of an entry.
+            Outcome::GivenUp(from) if self.has_cleaner && from < tail.upkeep.cleanable_end() => {
+                self.corrupt.retain(|lsn, _| *lsn >= from || !corrupt.contains(lsn));
+                self.corrupt.insert(from, true);
+                self.needs_rewrite = Some((from, cx.io.now.monotonic));
+                return;
+            }
+            Outcome::GivenUp(from) => {
+                cx.common.counters.repairs_given_up += 1;
+                for lsn in corrupt {
+                    match *lsn < from {
+                        true => self.corrupt.remove(lsn),
+                        false => self.corrupt.insert(*lsn, false),
+                    };
+                }
+                if !is_gap {
+                    self.corrupt.insert(from, false);
+                    let event = LogEvent::Unrepairable { lsn: from, sequence };
+                    cx.common.events.push_back(event);
+                    return;
+                }
+            }
+        }
+
+        if repair.counts().rewritten > 0 || repair.is_gap_filled() {
+            if is_gap {
+                self.gap = GapState::Repaired;
+            }
+            repair.counts().report(cx.common, sequence, is_gap);
+        } else if is_gap {
+            self.gap = GapState::None;
+            let event = LogEvent::Unrepairable { lsn: tail.next_lsn, sequence };
+            cx.common.events.push_back(event);
+        }
+    }
+
+    /// The cleaner cannot repair the segment either.
+    pub fn give_up_rewrite(&mut self, common: &mut Common, segments: &Segments) {
+        let Some((lsn, _)) = self.needs_rewrite.take() else { return };
+        let end = segments.sealed_with(lsn).map_or(Lsn(u64::MAX), |sealed| sealed.end_lsn);
+        self.corrupt.range_mut(lsn..end).for_each(|(_, is_repairable)| *is_repairable = false);
+        common.counters.repairs_given_up += 1;
+        common
+            .events
+            .push_back(LogEvent::Unrepairable { lsn, sequence: segments.sequence_of(lsn) });
+    }
+
+    /// Abandons the repair: the log continues without the missing entries, or closes.
+    pub fn abandon_repair(&mut self, memory: &mut dyn Memory) {
+        self.gap = GapState::None;
+        if let Some(repair) = &mut self.repair {
+            repair.abandon();
+        }
+        if let Some(mut repair) = self.repair.take_if(|repair| repair.outcome().is_some()) {
+            repair.release(memory);
+        }
+    }
+
+    /// True if a repair is reading or writing this segment.
+    pub fn is_rewriting(&self, sequence: u64) -> bool {
+        let repair = self.repair.as_ref().filter(|repair| !repair.is_waiting());
+        repair.is_some_and(|repair| repair.target().sequence == sequence)
+    }
+
+    /// Forgets the corrupt entries of a segment that is dropped or replaced.
+    pub fn forget_segment(&mut self, memory: &mut dyn Memory, sealed: &SealedSegment) {
+        self.corrupt.retain(|lsn, _| *lsn < sealed.first_lsn || sealed.end_lsn <= *lsn);
+        self.needs_rewrite.take_if(|(lsn, _)| !self.corrupt.contains_key(lsn));
+        let is_here = |repair: &mut Box<Repair>| repair.target().sequence == sealed.sequence;
+        if let Some(mut repair) = self.repair.take_if(is_here) {
+            repair.release(memory);
+        }
+    }
+}
+
+/// A sealed segment that should hold the entries from `first` up to `end`.
+fn target_of(sealed: &SealedSegment, first: Lsn, end: Lsn) -> Target {
+    let SealedSegment { sequence, file, nonce, commits_end, .. } = *sealed;
+    let (end_position, epochs, corrupt) = (commits_end, None, Vec::new());
+    Target {
+        sequence,
+        file,
+        nonce,
+        first,
+        end,
+        end_position,
+        epochs,
+        corrupt,
+        is_gap: false,
+        is_rewritten: sealed.replaces_through.is_some(),
+    }
+}

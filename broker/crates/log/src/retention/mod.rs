@@ -1,0 +1,285 @@
+//! Moves log starts: by age, by size, and on request. The leader appends the new starts as an entry, and every replica
+//! applies them when that entry is committed. No file is touched here: `clean` gives the space back later.
+//!
+//! Ages come from the index, which has a point for every two seconds of a partition. So a log start moves in time,
+//! wherever segments end and whatever else is in them.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use corelog_base::io::disk::{DiskDone, DiskOrder};
+use corelog_base::io::memory::{Memory, Slot};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+
+use crate::format::footer::{IndexPoint, SegmentIndex};
+use crate::format::upkeep::ClockStep;
+use crate::format::{blocks, footer};
+use crate::state::clock::corrected_time_max;
+use crate::state::partitions::{Partition, Partitions};
+use crate::step::{Common, Io, Purpose};
+use crate::store::segment::IndexLocation;
+use crate::store::segments::Segments;
+
+/// Footers whose findings share one entry. So space comes back while a long search is still going on.
+const FOOTERS_PER_ENTRY: usize = 16;
+
+pub type LogStarts = Vec<(PartitionId, Offset)>;
+
+#[derive(Debug, Default)]
+pub struct Retainer {
+    /// Log starts for the leader's next entry.
+    wanted: BTreeMap<PartitionId, Offset>,
+    /// Appended log starts with the LSN of their entry, until it is committed.
+    uncommitted: VecDeque<(Lsn, LogStarts)>,
+    footer: Footer,
+    /// Footers that were read since the first of `wanted`.
+    footers_read: usize,
+    /// The entry that held back `wanted` was committed, and no tick has run since.
+    is_unblocked: bool,
+}
+
+/// The footer in which the oldest records of some partitions are looked up.
+#[derive(Debug, Default)]
+enum Footer {
+    #[default]
+    None,
+    Reading {
+        sequence: u64,
+        slot: Slot,
+    },
+    /// The index is empty if the footer is unreadable.
+    Read {
+        nonce: u64,
+        index: SegmentIndex,
+    },
+}
+
+/// The lane's time, in ms since the Unix epoch, and the jumps that it has made.
+#[derive(Clone, Copy)]
+pub struct LaneTime<'a> {
+    pub now: i64,
+    pub steps: &'a [ClockStep],
+}
+
+/// Upper bounds of a partition's batches in one segment.
+#[derive(Clone, Copy)]
+struct PartEnd {
+    offset: u64,
+    lsn: Lsn,
+}
+
+impl Retainer {
+    /// Asks for a log start of at least `start`, which is limited to the high watermark.
+    pub fn request(&mut self, partition: &Partition, start: Offset) {
+        let start = start.min(partition.committed_end);
+        if start > self.start_of(partition) {
+            self.wanted.insert(partition.id, start);
+        }
+    }
+
+    /// The log start after everything that is decided has been committed.
+    fn start_of(&self, partition: &Partition) -> Offset {
+        let wanted = self.wanted.get(&partition.id).copied().unwrap_or_default();
+        wanted.max(partition.log_start).max(partition.log_start_announced)
+    }
+
+    /// The log starts to append now. One entry is in flight at a time.
+    pub fn due(&self) -> Option<LogStarts> {
+        let is_ready = self.uncommitted.is_empty() && matches!(self.footer, Footer::None);
+        let starts = self.wanted.iter().map(|(partition, start)| (*partition, *start));
+        (is_ready && !self.wanted.is_empty()).then(|| starts.collect())
+    }
+
+    pub fn has_wanted(&self) -> bool {
+        !self.wanted.is_empty()
+    }
+
+    /// Drops the wanted log starts: they are appended, or this replica does not lead.
+    pub fn clear_wanted(&mut self) {
+        self.wanted.clear();
+        self.footers_read = 0;
+    }
+
+    /// An entry with these log starts was appended, or copied from the leader.
+    pub fn on_appended(&mut self, partitions: &mut Partitions, lsn: Lsn, starts: LogStarts) {
+        for (partition, start) in &starts {
+            let partition = partitions.ensure(*partition);
+            partition.log_start_announced = partition.log_start_announced.max(*start);
+            partition.next_offset = partition.next_offset.max(*start);
+        }
+        if !starts.is_empty() {
+            self.uncommitted.push_back((lsn, starts));
+        }
+    }
+
+    /// Returns the log starts of the next entry below `committed_end`.
+    pub fn pop_committed(&mut self, committed_end: Lsn) -> Option<LogStarts> {
+        let (_, starts) = self.uncommitted.pop_front_if(|(lsn, _)| *lsn < committed_end)?;
+        self.is_unblocked |= self.has_wanted();
+        Some(starts)
+    }
+
+    /// True if log starts have waited for the previous entry, and need not wait for the regular tick too.
+    pub fn wants_tick(&self) -> bool {
+        self.is_unblocked
+    }
+
+    pub fn on_tick(&mut self) {
+        self.is_unblocked = false;
+    }
+
+    pub fn is_reading(&self, segment: u64) -> bool {
+        matches!(self.footer, Footer::Reading { sequence, .. } if sequence == segment)
+    }
+
+    /// Finds the records that have expired. May order the read of a footer, and is called again after it.
+    pub fn find_expired(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_>,
+        segments: &Segments,
+        partitions: &mut Partitions,
+        time: LaneTime<'_>,
+    ) {
+        if matches!(self.footer, Footer::Reading { .. }) {
+            return;
+        }
+        let footer = std::mem::take(&mut self.footer);
+
+        let mut needed = u64::MAX;
+        for partition in &mut partitions.list {
+            let has_records = !partition.deleted && partition.log_start < partition.committed_end;
+            let Some(retention) = partition.retention.filter(|_| has_records) else { continue };
+            if let Some(bytes) = retention.bytes {
+                self.expire_by_size(segments, partition, bytes);
+            }
+            if let Some(age_ms) = retention.age_ms {
+                let sequence = self.expire_by_age(segments, &footer, partition, age_ms, time);
+                needed = needed.min(sequence.unwrap_or(needed));
+            }
+        }
+
+        // One footer is read at a time: the oldest that any partition needs.
+        if self.footers_read < FOOTERS_PER_ENTRY
+            && let Some(sealed) = segments.find_sealed(needed)
+            && let IndexLocation::Footer(trailer) = &sealed.index_location
+        {
+            let position = trailer.image_position;
+            let len = blocks(trailer.index_bytes()) as u32;
+            let file = sealed.file;
+            let slot = io.memory.allocate(len as usize);
+            self.footers_read += usize::from(self.has_wanted());
+            self.footer = Footer::Reading { sequence: needed, slot };
+            common.order(io, Purpose::Retention, DiskOrder::Read { file, position, slot, len });
+        }
+    }
+
+    pub fn on_footer_read(
+        &mut self,
+        memory: &mut dyn Memory,
+        segments: &Segments,
+        done: &DiskDone,
+    ) {
+        let Footer::Reading { sequence, slot } = std::mem::take(&mut self.footer) else { return };
+        if let Some(sealed) = segments.find_sealed(sequence)
+            && let IndexLocation::Footer(trailer) = &sealed.index_location
+        {
+            let index = match done {
+                DiskDone::Failed(_) => None,
+                _ => footer::decode_whole(trailer, memory.bytes(slot), sealed.file_bytes),
+            };
+            self.footer = Footer::Read { nonce: sealed.nonce, index: index.unwrap_or_default() };
+        }
+        memory.release(slot);
+    }
+
+    /// The partition's batches in a sealed segment expire together, once the later ones have `kept` bytes.
+    fn expire_by_size(&mut self, segments: &Segments, partition: &Partition, kept: u64) {
+        let mut rest = partition.bytes.saturating_sub(partition.expiry.bytes);
+        if rest <= kept {
+            return;
+        }
+        for (_, part) in segments.parts_from(partition) {
+            rest = rest.saturating_sub(part.bytes - part.expired_bytes);
+            if rest < kept && !is_planted(Bug::RetentionTooEager) {
+                return;
+            }
+            self.request(partition, Offset(part.next));
+        }
+    }
+
+    /// Returns the sequence of a segment whose footer has to be read before more can expire.
+    fn expire_by_age(
+        &mut self,
+        segments: &Segments,
+        footer: &Footer,
+        partition: &mut Partition,
+        age_ms: u64,
+        time: LaneTime<'_>,
+    ) -> Option<u64> {
+        let cutoff = time.now.saturating_sub_unsigned(age_ms);
+        // Records may stay a tenth of their retention longer, from 5 s to a minute. Using some of it saves entries.
+        let delay_ms = (age_ms / 10).min(60_000).saturating_sub(5_000) / 3;
+        if partition.expiry.oldest_time >= Some(cutoff.saturating_sub_unsigned(delay_ms)) {
+            return None;
+        }
+
+        for (sealed, part) in segments.parts_from(partition) {
+            if part.next <= self.start_of(partition).0 {
+                continue;
+            }
+            let index = match (&sealed.index, footer) {
+                (Some(index), _) => index,
+                (None, Footer::Read { nonce, index }) if *nonce == sealed.nonce => index,
+                (None, _) => return Some(sealed.sequence),
+            };
+
+            // Without points in the index, the partition's batches in this segment expire together.
+            let offset = part.first;
+            let lsn = sealed.first_lsn.0;
+            let whole = [IndexPoint {
+                offset,
+                lsn,
+                position: 0,
+                length: 0,
+                time: part.time_max,
+                timestamp_max: part.timestamp_max,
+            }];
+            let points =
+                index.find(partition.id.0).map_or(&whole[..], |indexed| index.points_of(indexed));
+            let end = PartEnd { offset: part.next, lsn: sealed.end_lsn };
+            if !self.expire_points(partition, points, end, cutoff, time) {
+                return None;
+            }
+        }
+
+        let active = segments.active.as_ref()?;
+        let part = active.active_part(partition)?;
+        let end = PartEnd { offset: part.next_offset, lsn: Lsn(u64::MAX) };
+        self.expire_points(partition, &active.points_of(&part), end, cutoff, time);
+        None
+    }
+
+    /// Expires the batches of these points. True if all are older than `cutoff`.
+    fn expire_points(
+        &mut self,
+        partition: &mut Partition,
+        points: &[IndexPoint],
+        end: PartEnd,
+        cutoff: i64,
+        LaneTime { now, steps }: LaneTime<'_>,
+    ) -> bool {
+        let start = self.start_of(partition).0;
+        let first = points.partition_point(|point| point.offset <= start).saturating_sub(1);
+        let time_of = |at: usize| {
+            let next = points.get(at + 1).map_or(end.lsn, |next| Lsn(next.lsn));
+            corrected_time_max(steps, Lsn(points[at].lsn)..next, points[at].time, now)
+        };
+        let oldest = (first..points.len()).find(|at| time_of(*at) >= cutoff);
+        if oldest.unwrap_or(points.len()) > first {
+            self.request(partition, Offset(oldest.map_or(end.offset, |at| points[at].offset)));
+        }
+        partition.expiry.oldest_time = oldest.map(time_of);
+        oldest.is_none()
+    }
+}

@@ -1,0 +1,254 @@
+//! The partitions of the lane: their bounds, their cached entries, and their part of the active segment. Each has an
+//! index in the list that never changes in the life of the process.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+
+use crate::step::{PartitionBounds, Retention};
+use crate::tier::Tiering;
+
+/// A batch in the tail cache: offsets from `base` up to `next`, and its place in a commit.
+#[derive(Clone, Copy, Debug)]
+pub struct CachedEntry {
+    pub base: Offset,
+    pub next: Offset,
+    /// Number of the commit.
+    pub commit: u64,
+    /// Where the entry starts in the commit's slot.
+    pub start: u32,
+    pub len: u32,
+    pub time: i64,
+    /// The body is lost on all replicas. Only a mark stands in its place.
+    pub is_lost: bool,
+}
+
+/// The partition's data in the active segment. Void if `stamp` is not that of the segment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ActivePart {
+    pub stamp: u64,
+    pub first_offset: u64,
+    pub next_offset: u64,
+    pub bytes: u64,
+    pub time_max: i64,
+    pub timestamp_max: i64,
+    /// Latest point in the segment's list. Each point names the one before.
+    pub last_point: u32,
+    pub points: u32,
+    pub bytes_since_point: u64,
+    /// Append time of the batch at the latest point.
+    pub point_time: i64,
+}
+
+/// Summary of a partition's data in a sealed segment: offsets from `first` up to `next`, stored bytes, latest append
+/// time, highest timestamp of a record.
+#[derive(Clone, Copy, Debug)]
+pub struct Part {
+    pub partition: PartitionId,
+    /// Number of index points of this part and of those before it.
+    pub point_end: u32,
+    pub first: u64,
+    pub next: u64,
+    pub bytes: u64,
+    /// Share of `bytes` below the log start, when that was last counted.
+    pub expired_bytes: u64,
+    pub time_max: i64,
+    pub timestamp_max: i64,
+}
+
+/// How much of a partition has expired.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Expiry {
+    /// Expired bytes in sealed segments.
+    pub bytes: u64,
+    /// [`Partition::expired_end`] when they were counted.
+    pub counted_end: u64,
+    /// No segment below this sequence has live batches of the partition.
+    pub first_sequence: u64,
+    /// Time of the oldest live batches, in ms since the Unix epoch. `None`: not looked up.
+    pub oldest_time: Option<i64>,
+}
+
+#[derive(Debug)]
+pub struct Partition {
+    pub id: PartitionId,
+    /// `None` until the shard has opened the partition. Until then none of its data expires.
+    pub retention: Option<Retention>,
+    pub deleted: bool,
+    /// The batches are the state of groups or queues, and may use reserved disk space.
+    pub holds_state: bool,
+    pub log_start: Offset,
+    /// Log start in the latest log start entry, which may not be committed yet.
+    pub log_start_announced: Offset,
+    pub tiering: Tiering,
+    /// Records below this offset may leave the disk, since the bucket has them.
+    pub local_start: Offset,
+    /// Local start in the latest lane checkpoint, which may not be committed yet.
+    pub local_start_announced: Offset,
+    pub next_offset: Offset,
+    pub committed_end: Offset,
+    /// Used by recovery: LSN of the last entry found for this partition.
+    pub seen_lsn: Lsn,
+    /// Stored bytes in all segments.
+    pub bytes: u64,
+    /// The newest entries, without a gap up to `next_offset`.
+    pub cached: VecDeque<CachedEntry>,
+    pub active: ActivePart,
+    pub expiry: Expiry,
+}
+
+impl Partition {
+    fn new(id: PartitionId) -> Self {
+        Self {
+            id,
+            retention: None,
+            deleted: false,
+            holds_state: id == id.queue_state(),
+            log_start: Offset(0),
+            log_start_announced: Offset(0),
+            tiering: Tiering::Backup,
+            local_start: Offset(0),
+            local_start_announced: Offset(0),
+            next_offset: Offset(0),
+            committed_end: Offset(0),
+            seen_lsn: Lsn(0),
+            bytes: 0,
+            cached: VecDeque::new(),
+            active: ActivePart::default(),
+            expiry: Expiry::default(),
+        }
+    }
+
+    /// True if the partition is deleted and its last byte was dropped.
+    pub fn is_gone(&self) -> bool {
+        self.deleted && self.bytes == 0
+    }
+
+    /// Whether a read of this offset goes to the bucket.
+    #[inline]
+    pub fn is_in_bucket(&self, offset: Offset) -> bool {
+        offset < self.local_start_announced && offset >= self.log_start
+    }
+
+    /// Whether the partition has live records only in the bucket.
+    pub fn has_evicted(&self) -> bool {
+        !self.deleted && self.is_in_bucket(self.log_start)
+    }
+
+    /// The first offset that is read from the disk.
+    pub fn disk_start(&self) -> Offset {
+        self.log_start.max(self.local_start_announced)
+    }
+
+    /// The disk need not keep the records below this offset: they have expired, or are evicted.
+    pub fn expired_end(&self) -> u64 {
+        if self.deleted { u64::MAX } else { self.log_start.max(self.local_start).0 }
+    }
+
+    /// Estimates the expired bytes of batches with these offsets and `bytes`. Exact if none or all have expired.
+    pub fn expired_share(&self, offsets: Range<u64>, bytes: u64) -> u64 {
+        let expired = self.expired_end().min(offsets.end).saturating_sub(offsets.start);
+        (u128::from(bytes) * u128::from(expired)
+            / u128::from(offsets.end.saturating_sub(offsets.start).max(1))) as u64
+    }
+
+    pub fn bounds(&self) -> PartitionBounds {
+        PartitionBounds {
+            log_start: self.log_start,
+            next_offset: self.next_offset,
+            committed_end: self.committed_end,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Partitions {
+    pub list: Vec<Partition>,
+    /// First offset of partitions that are new after this start. Above 0 if recovery lost entries whose partition is
+    /// unknown.
+    pub offset_floor: Offset,
+    by_id: BTreeMap<PartitionId, u32>,
+    /// Deleted partitions without any data. Checkpoints and footers no longer list them.
+    gone: usize,
+}
+
+impl Partitions {
+    pub fn find(&self, id: PartitionId) -> Option<u32> {
+        self.by_id.get(&id).copied()
+    }
+
+    /// As [`Self::find`], without a search if the partition is at `at`.
+    pub fn find_at(&self, id: PartitionId, at: u32) -> Option<u32> {
+        let is_there = self.list.get(at as usize).is_some_and(|partition| partition.id == id);
+        if is_there { Some(at) } else { self.find(id) }
+    }
+
+    /// As [`Self::find_at`], but only if the partition is not deleted.
+    pub fn find_existing(&self, id: PartitionId, at: u32) -> Option<u32> {
+        self.find_at(id, at).filter(|at| !self.list[*at as usize].deleted)
+    }
+
+    pub fn get(&self, id: PartitionId) -> Option<&Partition> {
+        self.find(id).map(|at| &self.list[at as usize])
+    }
+
+    /// Number of partitions that checkpoints and footers list, at most.
+    pub fn live_count(&self) -> usize {
+        self.list.len() - self.gone
+    }
+
+    /// Counts the partitions without any data, once recovery is done.
+    pub fn count_gone(&mut self) {
+        self.gone = self.list.iter().filter(|partition| partition.is_gone()).count();
+    }
+
+    pub fn delete(&mut self, id: PartitionId) {
+        if let Some(at) = self.find(id) {
+            self.change(at, |partition| partition.deleted = true);
+        }
+    }
+
+    /// Subtracts the partition's bytes in a segment that was dropped.
+    pub fn drop_part(&mut self, part: &Part) {
+        if let Some(at) = self.find(part.partition) {
+            self.change(at, |partition| {
+                partition.bytes = partition.bytes.saturating_sub(part.bytes);
+                partition.expiry.bytes -= part.expired_bytes;
+            });
+        }
+    }
+
+    /// Has the age of each partition looked up again, since the clock may have jumped.
+    pub fn forget_ages(&mut self) {
+        self.list.iter_mut().for_each(|partition| partition.expiry.oldest_time = None);
+    }
+
+    /// Adds the bytes of an appended entry.
+    pub fn add_bytes(&mut self, at: u32, bytes: u64) {
+        self.change(at, |partition| partition.bytes += bytes);
+    }
+
+    fn change(&mut self, at: u32, change: impl FnOnce(&mut Partition)) {
+        let partition = &mut self.list[at as usize];
+        let was_gone = usize::from(partition.is_gone());
+        change(partition);
+        self.gone = self.gone + usize::from(partition.is_gone()) - was_gone;
+    }
+
+    /// Returns the partition, and adds it if it is new.
+    pub fn ensure(&mut self, id: PartitionId) -> &mut Partition {
+        let at = self.ensure_at(id);
+        &mut self.list[at as usize]
+    }
+
+    /// As [`Self::ensure`], but returns the index.
+    pub fn ensure_at(&mut self, id: PartitionId) -> u32 {
+        let next = self.list.len() as u32;
+        let at = *self.by_id.entry(id).or_insert(next);
+        if at == next {
+            self.list.push(Partition::new(id));
+        }
+        at
+    }
+}

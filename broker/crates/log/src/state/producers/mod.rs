@@ -1,0 +1,604 @@
+//! Deduplicates batches, as Kafka does for idempotent producers (KIP-98). For each producer and partition the log
+//! remembers the last five batches, and so recognizes one that is sent again.
+//!
+//! This state is a fold over the lane's batches in the order of LSNs. It is the same after a restart, after a
+//! truncation, and after the segments with those batches have expired, since the first entry of each segment carries it
+//! (`format/checkpoint.rs`).
+//!
+//! Two limits bound it. A producer is forgotten a day after its last batch to the partition. If the table is
+//! full, an account's new pair evicts its own longest idle one (`displaced_by` has the exception).
+//! Each leader writes the table's bound into its epoch start. So
+//! both rules depend on the log alone, and every replica forgets the same producers, whatever its settings are.
+//!
+//! A pair belongs to the account that has written its first batch. The leader names that owner in an entry before the batch,
+//! or in the `Join` of its transaction. Principals that use the same id have a pair each (`ownership`).
+//!
+//! The day is measured in append times, which come from the clocks of leaders, and one of these may be days ahead. So
+//! the time between two batches counts as half a day at most. No wrong clock makes a lane forget a producer that has
+//! just written.
+//!
+//! A retry from an evicted producer must not pass as a new batch. So a batch with sequence 0 that was sent before is
+//! `Unknown`, not `New`, if its producer may be among the evicted ones (`forgotten`).
+//!
+//! For a Kafka client the shard appends an `Unknown` batch all the same. The fold takes any batch as the first one of its
+//! producer, so followers, recovery and checkpoints need no rule for that.
+
+mod by_age;
+mod forgotten;
+mod ownership;
+mod slots;
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use by_age::ByAge;
+use corelog_base::account::Account;
+use corelog_base::limits::PRODUCERS_MAX;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::{BatchHeader, SEQUENCE_MAX, advance_sequence};
+use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
+use corelog_protocol::message::PartitionProducer;
+use corelog_protocol::produce::PreviousSequence;
+use forgotten::Forgotten;
+use slots::Slots;
+
+use super::transactions::Transactions;
+use crate::format::owners::{
+    OWNER_INDEX_BYTES, OWNERS_FIXED_BYTES, OwnerList, PairOwner, ProducerOwners, name_bytes_bound,
+};
+pub use crate::format::producers::KnownBatch;
+use crate::format::producers::{Pair, ProducersImage, with_overdraft};
+
+/// Pairs with an open transaction that the search for one eviction passes over.
+const SPARED_MAX: usize = 64;
+/// A retry may still come for a batch of this age, in ms. Clients give up after 2 to 5 minutes by default.
+const RECENT_MS: i64 = 15 * 60_000;
+
+/// Stands for the checksum of a batch whose retry may have other bytes. It matches every checksum.
+const ANY_CRC: u32 = 0;
+
+/// Producer information from a batch header, and the fields that identify the batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProducerInfo {
+    pub partition: PartitionId,
+    pub producer: ProducerId,
+    pub epoch: u16,
+    /// Sequence of the first record.
+    pub sequence: u32,
+    /// Number of records that the producer sent. Compaction does not change it.
+    pub record_count: u32,
+    /// Checksum of the whole batch. Tells a retry from a different batch with the same sequence, unless
+    /// [`Self::without_crc`] has erased it.
+    pub crc: u32,
+}
+
+impl ProducerInfo {
+    /// Reads a batch header and its checksum. `None` if the batch names no producer, or is a marker.
+    pub fn of(partition: PartitionId, header: &BatchHeader, crc: u32) -> Option<Self> {
+        (header.producer_id != ProducerId::NONE && !header.flags.is_control()).then_some(Self {
+            partition,
+            producer: header.producer_id,
+            epoch: header.producer_epoch,
+            sequence: header.base_sequence,
+            record_count: header.offsets,
+            // The leader has sealed such a batch again, so the producer's checksum is lost.
+            crc: if header.flags.has_append_time() { ANY_CRC } else { crc },
+        })
+    }
+
+    /// Returns the same batch, to be recognized by its sequence and record count alone.
+    #[must_use]
+    pub fn without_crc(self) -> Self {
+        Self { crc: ANY_CRC, ..self }
+    }
+
+    /// Reads the beginning of a stored batch. `None` if it names no producer.
+    pub fn read(partition: PartitionId, batch: &[u8]) -> Option<Self> {
+        let crc = u32::from_be_bytes(*batch.first_chunk()?);
+        Self::of(partition, &BatchHeader::decode(batch).ok()?, crc)
+    }
+}
+
+impl KnownBatch {
+    /// The batch that `batch` describes, with the place where it was appended.
+    pub fn new(
+        batch: &ProducerInfo,
+        lsn: Lsn,
+        base_offset: Offset,
+        epoch: Epoch,
+        append_time: i64,
+    ) -> Self {
+        let ProducerInfo { sequence, record_count, crc, .. } = *batch;
+        Self { sequence, record_count, crc, lsn, base_offset, epoch, append_time }
+    }
+
+    /// Whether `batch`, which has the same sequence, is a retry of this one.
+    fn is_retried_by(&self, batch: &ProducerInfo) -> bool {
+        let has_same_bytes = self.crc == batch.crc || self.crc == ANY_CRC || batch.crc == ANY_CRC;
+        self.record_count == batch.record_count && has_same_bytes
+    }
+
+    /// The sequence that the producer's next batch has.
+    fn next(&self) -> u32 {
+        advance_sequence(self.sequence, self.record_count)
+    }
+}
+
+/// How a batch relates to the earlier ones of its producer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DedupResult {
+    /// The next batch in sequence: to be appended.
+    New,
+    /// The batch was appended before, here.
+    Duplicate(KnownBatch),
+    /// The batch was appended before, but too many have followed to say where.
+    DuplicateForgotten,
+    /// The sequence belongs to a different batch.
+    Mismatch,
+    /// An earlier batch of this producer is missing.
+    Gap,
+    /// The producer has already written with a later epoch.
+    Fenced,
+    /// The producer is unknown, and this is not its first batch, or it may be a retry of a forgotten one.
+    Unknown,
+}
+
+/// The content of a slot.
+#[derive(Debug)]
+struct Producer {
+    pair: Pair,
+    /// Time of the last batch by the clock [`Producers::now`], in ms.
+    time: i64,
+}
+
+/// Size of a lane's table, in pairs of producer and partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProducerCounts {
+    pub remembered: usize,
+    pub remembered_max: usize,
+    /// Pairs that were forgotten early because the table was full, since the log was opened.
+    pub evicted: u64,
+    /// Append time of the batch that caused the latest eviction, in ms since the Unix epoch.
+    pub last_eviction: Option<i64>,
+}
+
+/// The producers of a lane.
+#[derive(Debug)]
+pub struct Producers {
+    /// The last part is the index of the pair's slot.
+    by_key: BTreeSet<(PartitionId, ProducerId, u32)>,
+    /// Pairs beyond the first one of their partition and id.
+    shared_count: usize,
+    slots: Slots<Producer>,
+    by_age: ByAge,
+    /// The latest `Owner` entry, until its batch follows.
+    announced: Option<PairOwner>,
+    count_max: usize,
+    idle_ms_max: i64,
+    /// Latest append time, in ms since the Unix epoch.
+    last_append: Option<i64>,
+    /// A clock that follows the append times, but skips the excess of long pauses. In ms.
+    now: i64,
+    forgotten: Forgotten,
+    evicted: u64,
+    last_eviction: Option<i64>,
+    last_evicted_owner: Account,
+}
+
+impl Producers {
+    pub fn new(count_max: usize, idle_ms_max: i64) -> Self {
+        Self {
+            by_key: BTreeSet::new(),
+            shared_count: 0,
+            slots: Slots::new(),
+            by_age: ByAge::default(),
+            announced: None,
+            count_max: count_max.max(1),
+            idle_ms_max,
+            last_append: None,
+            now: 0,
+            forgotten: Forgotten::default(),
+            evicted: 0,
+            last_eviction: None,
+            last_evicted_owner: Account::Unknown,
+        }
+    }
+
+    /// Applies the bound in an epoch start or a checkpoint. 0 leaves it as it is.
+    pub fn set_count_max(&mut self, count_max: u32) {
+        let count_max = (count_max as usize).min(PRODUCERS_MAX);
+        if count_max == 0 || count_max == self.count_max {
+            return;
+        }
+
+        self.count_max = count_max;
+        while self.len() > count_max
+            && let Some(largest) = self.by_age.owners().largest()
+            && let Some(oldest) = self.by_age.oldest_of(largest)
+        {
+            self.evict(oldest);
+        }
+    }
+
+    pub fn counts(&self) -> ProducerCounts {
+        ProducerCounts {
+            remembered: self.len(),
+            remembered_max: self.count_max,
+            evicted: self.evicted,
+            last_eviction: self.last_eviction,
+        }
+    }
+
+    /// Batches were lost. `append_time` is an upper bound for theirs, in ms since the Unix epoch.
+    pub fn on_lost(&mut self, append_time: i64) {
+        self.forgotten.on_lost(append_time.saturating_sub(self.skipped_ms()));
+    }
+
+    /// Whether corruption may have hidden batches of any producer within the last day.
+    pub fn has_lost_batches(&self) -> bool {
+        self.forgotten.has_lost_batches()
+    }
+
+    /// False if it is certain that no batch of this producer was forgotten early.
+    pub fn may_have_forgotten(&self, producer: ProducerId, sender: &Account) -> bool {
+        self.forgotten.may_contain(producer, sender)
+    }
+
+    pub fn contains(&self, partition: PartitionId, producer: ProducerId, sender: &Account) -> bool {
+        self.find(partition, producer, sender).is_some()
+    }
+
+    /// How far the clock `now` is behind the append times, in ms.
+    fn skipped_ms(&self) -> i64 {
+        self.last_append.map_or(0, |last| last.saturating_sub(self.now))
+    }
+
+    /// Advances the clock to the append time of a batch.
+    fn advance_clock(&mut self, append_time: i64) {
+        let Some(last) = self.last_append else {
+            (self.last_append, self.now) = (Some(append_time), append_time);
+            return;
+        };
+        let passed = append_time.saturating_sub(last).max(0);
+        self.now = self.now.saturating_add(passed.min(self.idle_ms_max / 2));
+        self.last_append = Some(last.max(append_time));
+    }
+
+    pub fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
+    /// Compares a batch with the remembered ones. `sent_before`: the producer has sent it before, so the log may
+    /// already have it.
+    pub fn deduplicate(
+        &self,
+        batch: &ProducerInfo,
+        sent_before: bool,
+        sender: &Account,
+    ) -> DedupResult {
+        let is_first = batch.sequence == 0;
+        let Some(at) = self.find(batch.partition, batch.producer, sender) else {
+            // Without a record of the producer, only its first batch can be known to be new.
+            let may_be_forgotten =
+                sent_before && self.forgotten.may_contain(batch.producer, sender);
+            return if is_first && !may_be_forgotten {
+                DedupResult::New
+            } else {
+                DedupResult::Unknown
+            };
+        };
+
+        let producer = &self.slots[at].pair;
+        if batch.epoch != producer.epoch {
+            // A new epoch begins with sequence 0, and fences all earlier ones.
+            return match (batch.epoch > producer.epoch, is_first) {
+                (true, true) => DedupResult::New,
+                (true, false) => DedupResult::Gap,
+                (false, _) => DedupResult::Fenced,
+            };
+        }
+
+        let last = producer.latest();
+        if batch.sequence == last.next() {
+            return DedupResult::New;
+        }
+
+        // An equal sequence does not prove a retry: the producer may have used it for other records.
+        let same = producer.batches().find(|known| known.sequence == batch.sequence);
+        if let Some(known) = same {
+            let is_same = known.is_retried_by(batch);
+            if is_planted(Bug::DuplicateAppended) {
+                return DedupResult::New;
+            }
+            return if is_same { DedupResult::Duplicate(known) } else { DedupResult::Mismatch };
+        }
+
+        // The batch is neither the next one nor a remembered one. It lies ahead of those, before them, or inside one.
+        if !is_behind(batch.sequence, last.next()) {
+            return DedupResult::Gap;
+        }
+        match is_before_all(producer, batch.sequence) {
+            true => DedupResult::DuplicateForgotten,
+            false => DedupResult::Mismatch,
+        }
+    }
+
+    /// Compares a batch that the producer has sent before under another epoch and sequence (`former`), and now sends
+    /// under a later epoch. Both are checked in one step, so that no copy under the former sequence can get in between.
+    pub fn deduplicate_resequenced(
+        &self,
+        batch: &ProducerInfo,
+        former: PreviousSequence,
+        sender: &Account,
+    ) -> DedupResult {
+        let own = self.find(batch.partition, batch.producer, sender);
+        let known = own.map(|at| &self.slots[at].pair);
+        let Some(producer) = known.filter(|producer| producer.epoch < batch.epoch) else {
+            // The producer is unknown, or has already written in the later epoch. That epoch's first batch was checked
+            // as below.
+            return self.deduplicate(batch, true, sender);
+        };
+        match deduplicate_previous(producer, batch, former) {
+            // The batch would be the first one of its epoch, but does not have the first sequence.
+            DedupResult::New | DedupResult::Unknown if batch.sequence != 0 => DedupResult::Gap,
+            result => result,
+        }
+    }
+
+    /// The last batches of these producers in a partition.
+    pub fn describe(
+        &self,
+        partition: PartitionId,
+        producers: RangeInclusive<ProducerId>,
+    ) -> impl Iterator<Item = PartitionProducer> {
+        self.by_key
+            .range((partition, *producers.start(), 0)..=(partition, *producers.end(), u32::MAX))
+            .map(|(.., at)| {
+                let pair = &self.slots[*at].pair;
+                let last = pair.latest();
+                PartitionProducer {
+                    producer: pair.producer,
+                    epoch: pair.epoch,
+                    last_sequence: advance_sequence(
+                        last.sequence,
+                        last.record_count.saturating_sub(1),
+                    ),
+                    last_append_ms: last.append_time,
+                    ..PartitionProducer::default()
+                }
+            })
+    }
+
+    /// Remembers a batch that was appended, or found by recovery.
+    pub fn record(&mut self, batch: &ProducerInfo, known: KnownBatch, transactions: &Transactions) {
+        self.advance_clock(known.append_time);
+        self.forget_idle();
+
+        let writer = self.announced_owner(batch).unwrap_or(&Account::Unknown);
+        let Some(at) = self.find(batch.partition, batch.producer, writer) else {
+            let owner = self.owner_of_new(batch, transactions).clone();
+            self.announced = None;
+            self.make_room(&owner, transactions);
+            return self
+                .insert(Pair::new(batch.partition, batch.producer, batch.epoch, known), &owner);
+        };
+
+        if self.announced_owner(batch).is_some() {
+            self.announced = None;
+        }
+        self.slots[at].pair.push(batch.epoch, known);
+        self.touch(at);
+    }
+
+    fn touch(&mut self, at: u32) {
+        self.slots[at].time = self.now;
+        self.by_age.touch(at);
+    }
+
+    /// Evicts from a full table, for a new pair of `writer`.
+    fn make_room(&mut self, writer: &Account, transactions: &Transactions) {
+        let has_owners = *writer != Account::Unknown || self.by_age.owners().name_bytes() > 0;
+        let mut count_max = self.count_max;
+        if has_owners {
+            // The second eviction pays back an overdraft.
+            for _ in 0..2 {
+                if let Some(displaced) = self.displaced_by(writer) {
+                    self.evict_idle(SPARED_MAX, transactions, |by_age| {
+                        by_age.oldest_of(&displaced)
+                    });
+                }
+            }
+            count_max = with_overdraft(count_max);
+        }
+
+        if self.len() >= count_max {
+            self.evict_idle(self.len(), transactions, ByAge::oldest);
+        }
+        self.evict_down_to(count_max - 1);
+    }
+
+    /// The account that loses a pair for a new one of `writer`. `None`: the table has room.
+    fn displaced_by(&self, writer: &Account) -> Option<Account> {
+        if self.len() < self.count_max {
+            return None;
+        }
+        let owners = self.by_age.owners();
+        let displaced = owners.displaced_by(writer);
+        let oldest = &self.slots[self.by_age.oldest_of(&displaced)?];
+        if self.now.saturating_sub(oldest.time) > RECENT_MS {
+            return Some(displaced);
+        }
+
+        // Many departed clients can fill the table, none of them large. A small writer needs its live pairs more than they do.
+        if displaced == *writer {
+            let idlest = self.by_age.oldest()?;
+            let is_idle = self.now.saturating_sub(self.slots[idlest].time) > RECENT_MS;
+            let is_tenant_small = owners.held_by_tenant(&writer.tenant()) <= self.count_max / 16;
+            return Some(if is_idle && is_tenant_small {
+                self.by_age.owner(idlest).clone()
+            } else {
+                displaced
+            });
+        }
+
+        // The other account may still need its pair. Only a small writer gets that, once the overdraft is used up too.
+        let is_small = owners.held_by(writer) <= self.count_max / 16;
+        let is_overdrawn = self.len() >= with_overdraft(self.count_max);
+        is_overdrawn.then(|| if is_small { displaced } else { writer.clone() })
+    }
+
+    /// Evicts the oldest pair of a list. Spares those with an open transaction, in which a retry would be stored twice.
+    fn evict_idle(
+        &mut self,
+        spared_max: usize,
+        transactions: &Transactions,
+        oldest: impl Fn(&ByAge) -> Option<u32>,
+    ) {
+        for _ in 0..spared_max {
+            let Some(at) = oldest(&self.by_age) else { return };
+            let Pair { partition, producer, .. } = self.slots[at].pair;
+            if transactions.get(producer).and_then(|open| open.first_offset(partition)).is_none() {
+                return self.evict(at);
+            }
+            self.touch(at);
+        }
+    }
+
+    fn insert(&mut self, pair: Pair, owner: &Account) {
+        // Only a forged checkpoint names a pair twice for one owner.
+        while let Some(replaced) = self.find(pair.partition, pair.producer, owner) {
+            self.forget(replaced);
+        }
+        self.shared_count += usize::from(self.is_used(pair.partition, pair.producer));
+
+        let at = self.slots.insert(Producer { pair, time: self.now });
+        self.by_age.insert(at, owner);
+        self.by_key.insert((pair.partition, pair.producer, at));
+    }
+
+    fn evict_down_to(&mut self, count: usize) {
+        while self.len() > count
+            && let Some(oldest) = self.by_age.oldest()
+        {
+            self.evict(oldest);
+        }
+    }
+
+    fn evict(&mut self, at: u32) {
+        let Producer { pair, time } = &self.slots[at];
+        let owner = self.by_age.owner(at);
+        self.forgotten.on_evicted(pair.producer, owner, *time, self.idle_ms_max);
+        self.evicted += 1;
+        self.last_eviction = self.last_append;
+        self.last_evicted_owner = owner.clone();
+        self.forget(at);
+    }
+
+    fn forget_idle(&mut self) {
+        let cutoff = self.now.saturating_sub(self.idle_ms_max);
+        while let Some(oldest) = self.by_age.oldest()
+            && self.slots[oldest].time < cutoff
+        {
+            self.forget(oldest);
+        }
+        self.forgotten.expire_before(cutoff);
+    }
+
+    fn forget(&mut self, at: u32) {
+        self.by_age.remove(at);
+        let Pair { partition, producer, .. } = self.slots[at].pair;
+        self.by_key.remove(&(partition, producer, at));
+        if self.shared_count > 0 && self.is_used(partition, producer) {
+            self.shared_count -= 1;
+        }
+        self.slots.free(at);
+    }
+
+    /// Upper bound for the owners in a checkpoint, in bytes.
+    pub fn owner_bytes(&self) -> usize {
+        let announced = self.announced.iter().map(|pair| &pair.owner);
+        let other_names: usize =
+            announced.chain(self.forgotten.owners()).map(name_bytes_bound).sum();
+        let names = self.by_age.owners().name_bytes() + other_names;
+        if names == 0 && self.announced.is_none() {
+            return 0;
+        }
+        OWNERS_FIXED_BYTES + names + OWNER_INDEX_BYTES * self.len()
+    }
+
+    /// The state for a checkpoint.
+    pub fn image(&self) -> ProducersImage {
+        let pairs = self.by_age.oldest_first().map(|at| &self.slots[at].pair);
+        let mut image = ProducersImage::of(pairs);
+        image.count_max = self.count_max as u32;
+        (image.forgotten, image.lost_time) = self.forgotten.export(self.skipped_ms());
+        image.owners = ProducerOwners {
+            pairs: OwnerList::of(self.by_age.oldest_first().map(|at| self.by_age.owner(at))),
+            announced: self.announced.clone(),
+            evicted: self.forgotten.owners().to_vec(),
+        };
+        image
+    }
+
+    /// Replaces the state with that of a checkpoint.
+    pub fn load(&mut self, image: &ProducersImage) {
+        *self = Self {
+            evicted: self.evicted,
+            last_eviction: self.last_eviction,
+            last_evicted_owner: self.last_evicted_owner.clone(),
+            announced: image.owners.announced.clone(),
+            ..Self::new(self.count_max, self.idle_ms_max)
+        };
+        self.set_count_max(image.count_max);
+        for (item, pair) in image.pairs().flatten().enumerate() {
+            self.advance_clock(pair.latest().append_time);
+            self.evict_down_to(with_overdraft(self.count_max) - 1);
+            self.insert(pair, image.owners.pairs.get(item));
+        }
+        self.forgotten = Forgotten::import(image, self.skipped_ms());
+    }
+}
+
+/// Compares a batch by the epoch and sequence under which it was sent before.
+fn deduplicate_previous(
+    producer: &Pair,
+    batch: &ProducerInfo,
+    former: PreviousSequence,
+) -> DedupResult {
+    match producer.epoch.cmp(&former.epoch) {
+        // The producer must name the sequence of that older epoch.
+        Ordering::Less if former.has_older => return DedupResult::Unknown,
+        Ordering::Less => return DedupResult::New,
+        // Batches before the producer's current epoch are not remembered.
+        Ordering::Greater => return DedupResult::Unknown,
+        Ordering::Equal => {}
+    }
+    let same = producer.batches().find(|known| known.sequence == former.sequence);
+    if let Some(known) = same {
+        // Epoch and sequence are part of the checksum, so the checksums differ.
+        let is_same = known.record_count == batch.record_count;
+        return if is_same { DedupResult::Duplicate(known) } else { DedupResult::Mismatch };
+    }
+    let last = producer.latest();
+    if former.sequence == last.next() || !is_behind(former.sequence, last.next()) {
+        return DedupResult::New;
+    }
+    match is_before_all(producer, former.sequence) {
+        true => DedupResult::DuplicateForgotten,
+        false => DedupResult::Mismatch,
+    }
+}
+
+/// True if the sequence lies before the oldest remembered batch.
+fn is_before_all(producer: &Pair, sequence: u32) -> bool {
+    producer.batches().last().is_some_and(|oldest| is_behind(sequence, oldest.sequence))
+}
+
+/// Compares sequences that wrap around: the nearer half of the range counts as behind, the rest as ahead.
+fn is_behind(sequence: u32, mark: u32) -> bool {
+    mark.wrapping_sub(sequence) & SEQUENCE_MAX <= SEQUENCE_MAX / 2
+}
+
+#[cfg(test)]
+mod tests;

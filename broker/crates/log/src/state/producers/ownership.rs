@@ -1,0 +1,157 @@
+//! Finds the pair that a batch belongs to. A *pair* holds the sequences of one principal for a producer id in a partition.
+//!
+//! Every reader can learn a producer id. So each principal that writes with an id has its own pair in the partition, and
+//! cannot change or block the sequences of another one. A stored batch does not name its principal. The leader therefore
+//! *announces* the owner in an entry before the first batch of a pair, and before each batch of an id with several pairs.
+
+use corelog_base::account::Account;
+use corelog_base::producer::{is_foreign, is_proved};
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{PartitionId, ProducerId};
+
+use super::{ProducerInfo, Producers};
+use crate::Log;
+use crate::format::owners::PairOwner;
+use crate::format::transactions::TransactionEntry;
+use crate::state::transactions::Transactions;
+use crate::step::{AppendError, Body, Io, NO_PARTITION, NewEntry};
+
+impl Producers {
+    /// The slots of an id in a partition. Either there is one, or their owners are different principals.
+    fn slots_of(&self, partition: PartitionId, producer: ProducerId) -> impl Iterator<Item = u32> {
+        let following = self.by_key.range((partition, producer, 0)..);
+        following.map_while(move |&(of, id, at)| (of == partition && id == producer).then_some(at))
+    }
+
+    pub(super) fn is_used(&self, partition: PartitionId, producer: ProducerId) -> bool {
+        self.slots_of(partition, producer).next().is_some()
+    }
+
+    /// The slot of the pair that the batches of this sender continue.
+    pub(super) fn find(
+        &self,
+        partition: PartitionId,
+        producer: ProducerId,
+        sender: &Account,
+    ) -> Option<u32> {
+        // Several pairs fit a sender without a login. The indexes of slots differ between replicas, and so must not decide.
+        self.slots_of(partition, producer)
+            .filter(|at| !is_foreign(self.by_age.owner(*at), sender))
+            .min_by_key(|at| self.by_age.owner(*at))
+    }
+
+    /// Folds an entry other than a batch.
+    pub fn on_entry(&mut self, header: &EntryHeader, body: &[u8]) {
+        if header.kind != EntryKind::Transaction {
+            return;
+        }
+        let Some(TransactionEntry::Owner(announced)) = TransactionEntry::decode(body) else {
+            return;
+        };
+
+        // An owner without a name cannot be told from other owners, and so replaces their pairs.
+        while !is_proved(&announced.owner)
+            && let Some(at) = self.find(announced.partition, announced.producer, &announced.owner)
+        {
+            self.forget(at);
+        }
+        self.announced = Some(announced);
+    }
+
+    pub(super) fn announced_owner(&self, batch: &ProducerInfo) -> Option<&Account> {
+        let pair = self.announced.as_ref()?;
+        (pair.partition == batch.partition && pair.producer == batch.producer)
+            .then_some(&pair.owner)
+    }
+
+    /// The owner of the pair that this batch would create.
+    pub(super) fn owner_of_new<'a>(
+        &'a self,
+        batch: &ProducerInfo,
+        transactions: &'a Transactions,
+    ) -> &'a Account {
+        self.announced_owner(batch)
+            .or_else(|| transactions.get(batch.producer).map(|open| &open.owner))
+            .unwrap_or(&Account::Unknown)
+    }
+
+    /// The owner that must be announced before this batch. `None` if the fold finds the right pair without that.
+    fn owner_to_announce<'a>(
+        &'a self,
+        batch: &ProducerInfo,
+        sender: &'a Account,
+        transactions: &Transactions,
+    ) -> Option<&'a Account> {
+        let own = self.find(batch.partition, batch.producer, sender);
+        let owner = match own {
+            Some(at) => self.by_age.owner(at),
+            None if self.by_age.owners().can_name(sender) => sender,
+            None => &Account::Unknown,
+        };
+
+        let announced = self.announced_owner(batch);
+        let is_shared = self.slots_of(batch.partition, batch.producer).any(|at| Some(at) != own);
+        let is_needed = match own {
+            _ if is_shared => announced != Some(owner),
+            // The batch of the latest announcement may have been refused.
+            Some(_) => announced.is_some_and(|announced| is_foreign(owner, announced)),
+            None => self.owner_of_new(batch, transactions) != owner,
+        };
+        is_needed.then_some(owner)
+    }
+}
+
+impl Log {
+    /// False if it is certain that no other principal uses or has announced the id of this batch. Needs no lookup.
+    #[inline]
+    pub fn may_share_producer_id(&self, batch: &ProducerInfo) -> bool {
+        self.producers.shared_count > 0 || self.producers.announced_owner(batch).is_some()
+    }
+
+    /// Whether this batch would replace the pair of another principal, since the table has no room for its sender's name.
+    pub fn replaces_foreign_producer(&self, batch: &ProducerInfo, sender: &Account) -> bool {
+        let producers = &self.producers;
+        !producers.by_age.owners().can_name(sender)
+            && producers.is_used(batch.partition, batch.producer)
+            && !producers.contains(batch.partition, batch.producer, sender)
+    }
+
+    /// The account that has lost a pair in the latest eviction.
+    pub fn last_evicted_owner(&self) -> &Account {
+        &self.producers.last_evicted_owner
+    }
+
+    /// Makes sure that this batch will create or continue a pair of `sender`.
+    ///
+    /// # Errors
+    /// The reason why nothing was appended. The batch must not be appended either.
+    pub fn announce_owner(
+        &mut self,
+        io: &mut Io<'_>,
+        batch: &ProducerInfo,
+        sender: &Account,
+    ) -> Result<(), AppendError> {
+        let Some(owner) = self.producers.owner_to_announce(batch, sender, &self.tail.transactions)
+        else {
+            return Ok(());
+        };
+
+        let pair = PairOwner {
+            partition: batch.partition,
+            producer: batch.producer,
+            owner: owner.clone(),
+        };
+        let body = TransactionEntry::Owner(pair).encode();
+        let entry = NewEntry {
+            kind: EntryKind::Transaction.to_wire(),
+            partition: NO_PARTITION,
+            partition_at: 0,
+            record_count: 0,
+            body: Body::Bytes(&body),
+            crc_checked: true,
+            producer: None,
+            awaited: false,
+        };
+        self.append(io, entry).map(drop)
+    }
+}

@@ -1,0 +1,48 @@
+//! Where the log ends: the LSN, epoch and time of its next entry, and up to where it is durable.
+
+use corelog_base::io::time::Now;
+use corelog_protocol::ids::{Epoch, Lsn};
+
+use super::clock::LaneClock;
+use super::epochs::Epochs;
+use super::transactions::Transactions;
+use crate::format::upkeep::UpkeepImage;
+
+pub struct Tail {
+    /// LSN of the next entry.
+    pub next_lsn: Lsn,
+    /// Every entry below this LSN is durable on this broker's disk.
+    pub durable_end: Lsn,
+    /// Epoch of the next entry that is appended here.
+    pub epoch: Epoch,
+    /// The epochs of all entries.
+    pub epochs: Epochs,
+    /// Append time of the last entry, in ms since the Unix epoch. Falls only at a recorded jump of the clock.
+    pub append_time: i64,
+    pub clock: LaneClock,
+    /// The decisions in the latest lane checkpoint, which may not be committed yet.
+    pub upkeep: UpkeepImage,
+    /// The transactions as of the last entry, which may not be committed yet.
+    pub transactions: Transactions,
+}
+
+impl Tail {
+    pub fn new() -> Self {
+        Self {
+            next_lsn: Lsn(0),
+            durable_end: Lsn(0),
+            epoch: Epoch(0),
+            epochs: Epochs::default(),
+            append_time: 0,
+            clock: LaneClock::default(),
+            upkeep: UpkeepImage::default(),
+            transactions: Transactions::default(),
+        }
+    }
+
+    /// Advances the append time for an entry that the leader appends now.
+    pub fn advance_time(&mut self, now: Now) {
+        let time = self.clock.read(now, self.append_time);
+        self.append_time = if self.append_time == 0 { time } else { self.append_time.max(time) };
+    }
+}

@@ -1,0 +1,524 @@
+//! The transactions of a lane: which are unfinished, which offsets are aborted, and where each partition is stable.
+//!
+//! ```text
+//! Join ─ batches, Enlist and journal records ─ End ─ a marker for each partition, journal records ─ Done
+//! ```
+//! Like the producers, this state is a fold over the lane's entries, and every checkpoint carries it. So a replica knows each
+//! outcome even if it has never seen the marker, which the cleaner may have removed.
+//!
+//! This module only records. The shard decides when a transaction joins and ends (`shard/src/data/transactions/`).
+
+mod atomic_outcomes;
+mod shares;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use atomic_outcomes::AtomicOutcomes;
+use corelog_base::account::Account;
+use corelog_base::io::time::Wall;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_base::producer::ProducerEpoch;
+use corelog_protocol::batch::{BatchFlags, BatchHeader, TransactionOutcome};
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId, ProducerId};
+use corelog_protocol::message::{
+    AbortedRange, PartitionProducer, TRANSACTION_PAGE_MAX, producer_home,
+};
+use shares::Items;
+
+use super::partitions::{Partition, Partitions};
+use crate::Log;
+use crate::format::owners::OWNERS_FIXED_BYTES;
+use crate::format::transactions::{
+    ITEM_BYTES, LaneTransaction, StoredRange, TransactionEntry, TransactionNumber,
+    TransactionsImage,
+};
+use crate::step::{AppendError, Appended, Io, NO_PARTITION};
+use crate::store::reserve::ReserveAccess;
+use crate::write::append::EntrySpec;
+
+#[derive(Debug, Default)]
+pub struct Transactions {
+    /// A producer has at most one, since its next transaction waits until all lanes have confirmed the last.
+    unfinished: BTreeMap<ProducerId, LaneTransaction>,
+    aborted: BTreeSet<StoredRange>,
+    /// By home: the journal offset behind the latest decision of its coordinator.
+    decided_ends: BTreeMap<u32, Offset>,
+    atomic_outcomes: AtomicOutcomes,
+    items: Items,
+    /// The first offsets of all spans, also of those in `uncommitted_markers`.
+    unstable: BTreeSet<(PartitionId, Offset)>,
+    /// The markers that wait for their commit, each with the first offset of its span. A checkpoint needs none of them,
+    /// since a restarted replica serves nothing until all that it has recovered is committed.
+    uncommitted_markers: VecDeque<(Lsn, PartitionId, Offset)>,
+    /// Enlisted partitions of all unfinished transactions.
+    state_count: usize,
+}
+
+/// The outcome of an atomic write, as far as the lane remembers it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AtomicHistory {
+    New,
+    Ended(TransactionOutcome),
+    /// The producer has made a later write since.
+    Superseded,
+    /// The write is a retry, and the lane may have forgotten its first copy.
+    Forgotten,
+}
+
+impl LaneTransaction {
+    /// The offset of the transaction's first record in a partition that has no marker yet.
+    pub fn first_offset(&self, partition: PartitionId) -> Option<Offset> {
+        let at = self.span_at(partition).ok()?;
+        Some(self.spans[at].1.start)
+    }
+
+    /// Whether an `End` with this number is meant for this transaction.
+    pub fn has_number(&self, number: TransactionNumber) -> bool {
+        [number, TransactionNumber::Unknown].contains(&self.number)
+    }
+
+    fn span_at(&self, partition: PartitionId) -> Result<usize, usize> {
+        self.spans.binary_search_by_key(&partition, |(of, _)| *of)
+    }
+}
+
+impl Transactions {
+    pub fn has_unfinished(&self) -> bool {
+        !self.unfinished.is_empty()
+    }
+
+    pub fn unfinished(&self) -> impl ExactSizeIterator<Item = &LaneTransaction> {
+        self.unfinished.values()
+    }
+
+    pub fn get(&self, producer: ProducerId) -> Option<&LaneTransaction> {
+        self.unfinished.get(&producer)
+    }
+
+    /// The journal offset behind the latest decision that this lane has seen from the producer's coordinator.
+    pub fn decided_end(&self, producer: ProducerId) -> Offset {
+        self.decided_ends.get(&producer_home(producer)).copied().unwrap_or_default()
+    }
+
+    /// The aborted transaction to which the batch at this offset belongs, with its marker. `head`: the batch's beginning.
+    pub(crate) fn aborted_range(
+        &self,
+        partition: PartitionId,
+        offset: Offset,
+        head: &[u8],
+    ) -> Option<AbortedRange> {
+        if !BatchFlags::of(head).is_transactional() {
+            return None;
+        }
+        let producer = BatchHeader::decode(head).ok()?.producer_id;
+        let from = StoredRange {
+            partition,
+            producer,
+            last: offset,
+            first: Offset(0),
+            owner: Account::Unknown,
+        };
+        let next = self.aborted.range(from..).next().filter(|next| next.partition == partition)?;
+        Some(next.range()).filter(|range| range.contains(producer, offset))
+    }
+
+    pub fn has_aborted(&self, partition: PartitionId) -> bool {
+        self.aborted_in(partition).next().is_some()
+    }
+
+    pub fn aborted_count(&self) -> usize {
+        self.aborted.len()
+    }
+
+    /// Unfinished transactions, their partitions, and aborted ranges. `LogConfig::transaction_items_max` bounds them.
+    pub fn item_count(&self) -> usize {
+        self.unfinished.len() + self.unstable.len() + self.state_count + self.aborted.len()
+    }
+
+    pub(crate) fn aborted_in(&self, partition: PartitionId) -> impl Iterator<Item = &StoredRange> {
+        let from = StoredRange {
+            partition,
+            producer: ProducerId(0),
+            last: Offset(0),
+            first: Offset(0),
+            owner: Account::Unknown,
+        };
+        self.aborted.range(from..).take_while(move |range| range.partition == partition)
+    }
+
+    /// The partitions with aborted ranges, ascending.
+    pub(crate) fn partitions_with_aborted(&self) -> Vec<PartitionId> {
+        let mut partitions: Vec<_> = self.aborted.iter().map(|range| range.partition).collect();
+        partitions.dedup();
+        partitions
+    }
+
+    /// The last stable offset: the first record of a transaction without a committed marker, or else the high watermark.
+    pub(crate) fn stable_end(&self, partition: &Partition) -> Offset {
+        let of_partition = (partition.id, Offset(0))..(partition.id, partition.committed_end);
+        let Some((_, first)) = self.unstable.range(of_partition).next() else {
+            return partition.committed_end;
+        };
+        first.advance(is_planted(Bug::StableOffsetTooHigh).into()).max(partition.log_start)
+    }
+
+    /// Folds an entry that was appended, copied or recovered. `body` may be only the beginning of a batch.
+    #[inline]
+    pub(crate) fn on_entry(&mut self, header: &EntryHeader, body: &[u8]) {
+        match header.kind {
+            EntryKind::Batch if BatchFlags::of(body).is_transactional() => {
+                self.on_batch(header, body)
+            }
+            EntryKind::Transaction => {
+                TransactionEntry::decode(body).into_iter().for_each(|entry| self.apply(entry))
+            }
+            _ => {}
+        }
+    }
+
+    fn on_batch(&mut self, header: &EntryHeader, head: &[u8]) {
+        let Ok(batch) = BatchHeader::decode(head) else { return };
+        let (partition, offset) = (header.partition, header.base_offset);
+        let producer = ProducerEpoch { id: batch.producer_id, epoch: batch.producer_epoch };
+
+        if batch.flags.is_control() {
+            let Some(outcome) = TransactionOutcome::of_marker(head) else { return };
+            let Some(transaction) = self.unfinished.get_mut(&producer.id) else { return };
+            let Ok(at) = transaction.span_at(partition) else { return };
+            let first = transaction.spans.remove(at).1.start;
+            let owner = transaction.owner.clone();
+            let span = StoredRange { partition, producer: producer.id, last: offset, first, owner };
+            self.end_span(span, Some(outcome));
+            // The last stable offset moves only when the marker is committed, since a new leader may not have it.
+            return self.uncommitted_markers.push_back((header.lsn, partition, first));
+        }
+
+        if self.get(producer.id).is_some_and(|unfinished| unfinished.producer != producer) {
+            self.finish_previous(producer.id);
+        }
+        let transaction = self.begin(
+            producer,
+            TransactionNumber::Unknown,
+            Wall(header.append_time),
+            Account::Unknown,
+        );
+        match transaction.span_at(partition) {
+            Ok(at) => {
+                transaction.spans[at].1.end = header.next_offset().max(transaction.spans[at].1.end)
+            }
+            Err(at) => {
+                transaction.spans.insert(at, (partition, offset..header.next_offset()));
+                let owner = transaction.owner.clone();
+                self.items.add(&owner, Some(partition), 1);
+                self.unstable.insert((partition, offset));
+            }
+        }
+    }
+
+    /// A transaction has ended in a partition. After an abort, its owner keeps the item as a range.
+    fn end_span(&mut self, span: StoredRange, outcome: Option<TransactionOutcome>) {
+        if outcome == Some(TransactionOutcome::Abort) {
+            self.aborted.insert(span);
+        } else {
+            self.items.remove_one(&span.owner, Some(span.partition));
+        }
+    }
+
+    /// Returns the producer's unfinished transaction, which is created if there is none.
+    fn begin(
+        &mut self,
+        producer: ProducerEpoch,
+        number: TransactionNumber,
+        deadline: Wall,
+        owner: Account,
+    ) -> &mut LaneTransaction {
+        self.unfinished.entry(producer.id).or_insert_with(|| {
+            self.items.add(&owner, None, 1);
+            let (spans, states) = Default::default();
+            LaneTransaction { producer, number, deadline, outcome: None, spans, states, owner }
+        })
+    }
+
+    fn apply(&mut self, entry: TransactionEntry) {
+        match entry {
+            TransactionEntry::Join { producer, number, deadline, owner } => {
+                self.finish_previous(producer.id);
+                self.begin(producer, number, deadline, owner);
+            }
+            TransactionEntry::Enlist { producer, state } => {
+                if let Some(transaction) = self.unfinished.get_mut(&producer)
+                    && !transaction.states.contains(&state)
+                {
+                    transaction.states.push(state);
+                    self.state_count += 1;
+                    self.items.add(&transaction.owner, None, 1);
+                }
+            }
+            TransactionEntry::End { producer, number, outcome, decided_end } => {
+                if decided_end > self.decided_end(producer) {
+                    self.decided_ends.insert(producer_home(producer), decided_end);
+                }
+                if let Some(transaction) = self
+                    .unfinished
+                    .get_mut(&producer)
+                    .filter(|transaction| transaction.has_number(number))
+                {
+                    transaction.number = number;
+                    transaction.outcome.get_or_insert(outcome);
+                }
+            }
+            TransactionEntry::Done { producer } => self.finish(producer),
+            TransactionEntry::Owner(_) => {}
+        }
+    }
+
+    /// The producer's next transaction begins. A leader allows that only behind the `Done` of the previous one, so a previous
+    /// one that is still here has lost entries.
+    ///
+    /// If its outcome is lost too, its records are hidden, which is all that an operator could do. They must not take the
+    /// outcome of the next transaction. Readers learn of the loss at the corrupt marker.
+    fn finish_previous(&mut self, producer: ProducerId) {
+        if let Some(previous) = self.unfinished.get_mut(&producer)
+            && previous.outcome.is_none()
+        {
+            previous.number = TransactionNumber::Unknown;
+            previous.outcome = Some(TransactionOutcome::Abort);
+        }
+        self.finish(producer);
+    }
+
+    /// Removes a transaction, unless it has records with an unknown outcome. Those stay unreadable until an operator aborts.
+    fn finish(&mut self, producer: ProducerId) {
+        let is_decided = |transaction: &LaneTransaction| {
+            transaction.outcome.is_some() || transaction.spans.is_empty()
+        };
+        if !self.get(producer).is_some_and(is_decided) {
+            return;
+        }
+        let Some(LaneTransaction { number, outcome, spans, states, owner, .. }) =
+            self.unfinished.remove(&producer)
+        else {
+            return;
+        };
+
+        self.state_count -= states.len();
+        for _ in 0..=states.len() {
+            self.items.remove_one(&owner, None);
+        }
+
+        // These partitions are deleted, or their marker is corrupt.
+        for (partition, Range { start: first, end }) in spans {
+            self.unstable.remove(&(partition, first));
+            let last = Offset(end.0 - 1);
+            self.end_span(
+                StoredRange { partition, producer, last, first, owner: owner.clone() },
+                outcome,
+            );
+        }
+
+        if let (TransactionNumber::Atomic(number), Some(outcome)) = (number, outcome) {
+            self.atomic_outcomes.record(producer, number, outcome, &owner);
+        }
+    }
+
+    /// All entries below `end` are committed: their markers move the last stable offsets.
+    #[inline]
+    pub(crate) fn on_committed(&mut self, end: Lsn) {
+        while let Some((_, partition, first)) =
+            self.uncommitted_markers.pop_front_if(|(lsn, ..)| *lsn < end)
+        {
+            self.unstable.remove(&(partition, first));
+        }
+    }
+
+    /// Drops the ranges that no consumer can read from the disk any more. Catalogs have those of evicted records.
+    pub(crate) fn drop_expired(&mut self, partitions: &Partitions) {
+        let expired_end = |id| partitions.get(id).map_or(u64::MAX, Partition::expired_end);
+        self.aborted.retain(|range| {
+            let is_readable = range.last.0 >= expired_end(range.partition);
+            if !is_readable {
+                self.items.remove_one(&range.owner, Some(range.partition));
+            }
+            is_readable
+        });
+    }
+
+    /// Upper bound of the state's size in a checkpoint, in bytes.
+    pub(crate) fn image_bytes(&self) -> usize {
+        let names = self.items.owners().name_bytes() + self.atomic_outcomes.owners().name_bytes();
+        match self.item_count() + self.decided_ends.len() + self.atomic_outcomes.len() {
+            0 => 0,
+            items => (items + 2) * ITEM_BYTES + OWNERS_FIXED_BYTES + names,
+        }
+    }
+
+    pub(crate) fn image(&self) -> TransactionsImage {
+        TransactionsImage {
+            unfinished: self.unfinished.values().cloned().collect(),
+            aborted: self.aborted.iter().cloned().collect(),
+            decided_ends: self.decided_ends.iter().map(|(home, end)| (*home, *end)).collect(),
+            atomic_outcomes: self.atomic_outcomes.image(),
+        }
+    }
+
+    /// Replaces the state with that of a checkpoint. Markers in front of it may still wait for their commit.
+    pub(crate) fn load(&mut self, image: &TransactionsImage) {
+        self.unfinished = image
+            .unfinished
+            .iter()
+            .map(|transaction| (transaction.producer.id, transaction.clone()))
+            .collect();
+        self.aborted = image.aborted.iter().cloned().collect();
+        self.decided_ends = image.decided_ends.iter().copied().collect();
+        self.atomic_outcomes = AtomicOutcomes::load(&image.atomic_outcomes);
+        self.state_count =
+            self.unfinished.values().map(|transaction| transaction.states.len()).sum();
+        let spans = self.unfinished.values().flat_map(|transaction| &transaction.spans);
+        let ended =
+            self.uncommitted_markers.iter().map(|(_, partition, first)| (*partition, *first));
+        self.unstable =
+            spans.map(|(partition, span)| (*partition, span.start)).chain(ended).collect();
+
+        self.items = Items::default();
+        for LaneTransaction { owner, spans, states, .. } in self.unfinished.values() {
+            self.items.add(owner, None, 1 + states.len());
+            for (partition, _) in spans {
+                self.items.add(owner, Some(*partition), 1);
+            }
+        }
+        let are_alike = |one: &StoredRange, next: &StoredRange| {
+            one.partition == next.partition && one.owner == next.owner
+        };
+        for ranges in image.aborted.chunk_by(are_alike) {
+            if let Some(range) = ranges.first() {
+                self.items.add(&range.owner, Some(range.partition), ranges.len());
+            }
+        }
+    }
+}
+
+impl Log {
+    pub fn transactions(&self) -> &Transactions {
+        &self.tail.transactions
+    }
+
+    /// The outcome of an atomic write whose producer has no unfinished transaction. `partition`: that of any of its batches.
+    ///
+    /// The outcome of a retry's first copy may be evicted or corrupt. The table of producers tells when that is possible: a
+    /// committed write has left its producer there for each of its partitions, and corruption empties that table.
+    pub fn atomic_history(
+        &self,
+        producer: ProducerId,
+        number: u64,
+        partition: Option<PartitionId>,
+        sent_before: bool,
+        sender: &Account,
+    ) -> AtomicHistory {
+        let (transactions, producers) = (&self.tail.transactions, &self.producers);
+        let is_known =
+            partition.is_some_and(|partition| producers.contains(partition, producer, sender));
+        // A producer has one write in flight. So if it has written since the corruption, its latest outcome is intact.
+        let may_be_corrupt = sent_before && producers.has_lost_batches() && !is_known;
+        let may_be_evicted = sent_before
+            && transactions.atomic_outcomes.may_have_evicted()
+            && (is_known || partition.is_none() || producers.may_have_forgotten(producer, sender));
+        match transactions.atomic_outcomes.latest(producer, sender) {
+            Some(latest) if latest.number > number => AtomicHistory::Superseded,
+            Some(latest) if latest.number == number => match latest.outcome {
+                // A leader also aborts a committed write whose `End` is corrupt, although consumers may have read it.
+                TransactionOutcome::Abort if may_be_corrupt => AtomicHistory::Forgotten,
+                outcome => AtomicHistory::Ended(outcome),
+            },
+            None if may_be_evicted => AtomicHistory::Forgotten,
+            _ if may_be_corrupt => AtomicHistory::Forgotten,
+            _ => AtomicHistory::New,
+        }
+    }
+
+    /// The last stable offset of a partition whose high watermark is `committed_end`.
+    #[inline]
+    pub fn stable_end(&self, partition: PartitionId, committed_end: Offset) -> Offset {
+        let transactions = &self.tail.transactions;
+        if transactions.unstable.is_empty() {
+            return committed_end;
+        }
+        let known = self.partitions.get(partition);
+        known.map_or(committed_end, |partition| {
+            transactions.stable_end(partition).min(committed_end)
+        })
+    }
+
+    /// The producers of a partition. Those with an unfinished transaction come first, the oldest one first.
+    pub fn describe_producers(&self, partition: PartitionId) -> Vec<PartitionProducer> {
+        let describe = |transaction: &LaneTransaction| {
+            let ProducerEpoch { id: producer, epoch } = transaction.producer;
+            let first_offset = transaction.first_offset(partition)?;
+            let last =
+                self.producers.describe(partition, producer..=producer).next().unwrap_or_default();
+            Some(PartitionProducer { producer, epoch, is_open: true, first_offset, ..last })
+        };
+        let mut producers: Vec<_> =
+            self.tail.transactions.unfinished().filter_map(describe).collect();
+        producers.sort_by_key(|producer| producer.first_offset);
+        let is_open = |id| {
+            self.tail
+                .transactions
+                .get(id)
+                .is_some_and(|transaction| transaction.first_offset(partition).is_some())
+        };
+        let all = self.producers.describe(partition, ProducerId(0)..=ProducerId::MAX);
+        producers.extend(all.filter(|known| !is_open(known.producer)).take(TRANSACTION_PAGE_MAX));
+        producers.truncate(TRANSACTION_PAGE_MAX);
+        producers
+    }
+
+    /// Appends a step of a transaction. The shard must call `on_turn` afterwards.
+    ///
+    /// # Errors
+    /// The reason why nothing was appended.
+    pub fn append_transaction_entry(
+        &mut self,
+        io: &mut Io<'_>,
+        entry: &TransactionEntry,
+    ) -> Result<Appended, AppendError> {
+        self.append_for_transaction(
+            io,
+            EntrySpec::own(EntryKind::Transaction, NO_PARTITION, &entry.encode()),
+        )
+    }
+
+    /// Appends the marker that ends a producer's transaction in a partition. The shard must call `on_turn` afterwards.
+    ///
+    /// # Errors
+    /// The reason why nothing was appended.
+    pub fn append_marker(
+        &mut self,
+        io: &mut Io<'_>,
+        partition: PartitionId,
+        producer: ProducerEpoch,
+        outcome: TransactionOutcome,
+    ) -> Result<Appended, AppendError> {
+        let marker = outcome.marker(producer.id, producer.epoch, io.now.wall.0);
+        let entry =
+            EntrySpec { record_count: 1, ..EntrySpec::own(EntryKind::Batch, partition, &marker) };
+        self.append_for_transaction(io, entry)
+    }
+
+    /// These entries may use the reserve like the state of groups. Otherwise an open transaction on a full disk would block
+    /// the compaction that frees it.
+    fn append_for_transaction(
+        &mut self,
+        io: &mut Io<'_>,
+        entry: EntrySpec<'_>,
+    ) -> Result<Appended, AppendError> {
+        self.check_open()?;
+        self.follow_clock(io);
+        let access =
+            if self.is_reserve_spent() { ReserveAccess::None } else { ReserveAccess::State };
+        let appended = self.append_entry(io, EntrySpec { access, ..entry })?;
+        self.writer.flush_now();
+        Ok(appended)
+    }
+}

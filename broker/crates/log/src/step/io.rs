@@ -1,0 +1,65 @@
+//! The shard lends these to the log for one step: time, memory pool, disk queue and order numbers. The log keeps none
+//! of them between steps.
+
+use corelog_base::io::disk::{DiskOrder, DiskQueue, FileId, OpId};
+use corelog_base::io::memory::Memory;
+use corelog_base::io::time::Now;
+
+/// Issues the numbers of disk orders and files, unique on a shard. The top 16 bits hold the owner, usually a log, so
+/// that a completion finds its owner without a map.
+#[derive(Clone, Debug, Default)]
+pub struct OpIds {
+    issued: u64,
+}
+
+impl OpIds {
+    const OWNER_SHIFT: u32 = 48;
+
+    pub fn next(&mut self, owner: u16) -> OpId {
+        self.issued += 1;
+        assert!(self.issued < 1 << Self::OWNER_SHIFT);
+        OpId(u64::from(owner) << Self::OWNER_SHIFT | self.issued)
+    }
+
+    pub fn next_file(&mut self, owner: u16) -> FileId {
+        FileId(self.next(owner).0)
+    }
+
+    /// Owner of this disk order.
+    pub fn owner(op: OpId) -> u16 {
+        (op.0 >> Self::OWNER_SHIFT) as u16
+    }
+}
+
+/// Lent to the log for one step of the shard.
+pub struct Io<'a> {
+    pub now: Now,
+    pub memory: &'a mut dyn Memory,
+    /// Called once per disk order, so dynamic dispatch costs nothing that counts.
+    pub disk_queue: &'a mut dyn DiskQueue,
+    pub ops: &'a mut OpIds,
+}
+
+impl Io<'_> {
+    /// Gives an order to the disk.
+    pub(crate) fn disk(&mut self, owner: u16, order: DiskOrder) -> OpId {
+        let op = self.ops.next(owner);
+        self.disk_queue.push_disk_order(op, order);
+        op
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn order_number_contains_its_owner_and_is_unique() {
+        let mut ops = OpIds::default();
+        let first = ops.next(7);
+        let second = ops.next(65_535);
+        assert_eq!(OpIds::owner(first), 7);
+        assert_eq!(OpIds::owner(second), 65_535);
+        assert_ne!(first, ops.next(7));
+    }
+}

@@ -1,0 +1,87 @@
+//! The pace of background work: as fast as the disk while the lane is idle, and a share of the time while it takes appends.
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::ids::Lsn;
+
+use super::config::LogConfig;
+
+/// Longest pause after one step, however slow that was.
+const PAUSE_MAX: Nanos = Nanos::from_millis(10);
+/// Ticks after which waiting work is overdue. Far below the 5 minutes of I16.
+const OVERDUE_TICKS: u64 = 30;
+/// A lane counts as busy for this long after an append.
+const BUSY_FOR: Nanos = Nanos::from_millis(100);
+
+/// Share of the time that background work takes in a busy lane.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Priority {
+    /// An eighth.
+    Low,
+    /// Half: the work has fallen behind.
+    Overdue,
+    /// All: producers or other replicas wait for the work.
+    Urgent,
+}
+
+impl Priority {
+    /// Priority of work that has been due since this time.
+    pub fn by_age(due_at: Monotonic, now: Monotonic, config: &LogConfig) -> Self {
+        if now < due_at + config.ticks(OVERDUE_TICKS) { Self::Low } else { Self::Overdue }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Pace {
+    /// Start of the step in progress.
+    began_at: Option<Monotonic>,
+    /// Earliest start of the next step.
+    pub resume_at: Monotonic,
+    /// End of the log at the last step.
+    log_end: Lsn,
+    busy_until: Monotonic,
+}
+
+impl Pace {
+    /// Ends the step in progress. True if the next one begins now.
+    pub fn admit(&mut self, now: Monotonic, log_end: Lsn, priority: Priority) -> bool {
+        if std::mem::replace(&mut self.log_end, log_end) != log_end {
+            self.busy_until = now + BUSY_FOR;
+        }
+
+        if let Some(began_at) = self.began_at.take().filter(|_| now < self.busy_until) {
+            let factor = match priority {
+                Priority::Low => 7,
+                Priority::Overdue => 1,
+                Priority::Urgent => 0,
+            };
+            self.resume_at =
+                now + Nanos(now.since(began_at).saturating_mul(factor).min(PAUSE_MAX.0));
+        }
+
+        self.began_at = (now >= self.resume_at).then_some(now);
+        self.began_at.is_some()
+    }
+
+    /// Lets the shard do other work before the next step.
+    pub fn back_off(&mut self, now: Monotonic) {
+        (self.began_at, self.resume_at) = (None, now + Nanos::from_millis(1));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_depends_on_the_priority_and_is_left_out_in_an_idle_lane() {
+        let pause = |log_end, priority| {
+            let mut pace = Pace::default();
+            assert!(pace.admit(Monotonic(0), Lsn(0), priority));
+            pace.admit(Monotonic(100), Lsn(log_end), priority);
+            pace.resume_at.0.saturating_sub(100)
+        };
+        let priorities = [Priority::Low, Priority::Overdue, Priority::Urgent];
+        assert_eq!(priorities.map(|priority| pause(1, priority)), [700, 100, 0]);
+        assert_eq!(priorities.map(|priority| pause(0, priority)), [0; 3]);
+    }
+}

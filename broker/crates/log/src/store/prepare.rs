@@ -1,0 +1,523 @@
+//! Prepares the next segment while the active one fills, so that a roll has to wait for nothing. A new file is created
+//! with its space reserved, or an expired file is reused once its old name is durably gone. The header is written and
+//! flushed, then the file gets its final name, which is made durable. So no acknowledgment depends on a file whose
+//! header or name is not durable.
+//!
+//! ```text
+//! new       Remove leftover, [Space], Create ─┐
+//! reused                         a spare file ┴─ header, Flush, Rename to .seg, SyncFolder ── ready
+//! ```
+
+use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
+use corelog_base::io::memory::Memory;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::backoff::Backoff;
+use corelog_protocol::ids::{Epoch, Lsn, Position};
+
+use super::reserve::ReserveAccess;
+use crate::format::segment_header::SegmentHeader;
+use crate::format::{COMMITS_START, blocks, name};
+use crate::step::{LogConfig, LogCounters, LogFailure};
+
+/// Expired files that are kept for reuse. Retention does not drop exactly one segment per roll: with one spare file,
+/// every third roll under steady load had to create a new file.
+const SPARES_MAX: usize = 2;
+/// A new segment takes at most this part of the free space above the reserve, unless it has the smallest size. Otherwise
+/// the active and prepared segments of a few lanes would fill a small disk.
+const FREE_SPACE_SHARES: u64 = 16;
+/// Pauses between the attempts while the disk is full.
+const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(100), longest: Nanos::from_secs(2) };
+/// A segment in reserved disk space is removed again if it is not taken within this time. It must be longer than the
+/// two seconds between two requests for it.
+const RESERVED_TIME_MAX: Nanos = Nanos::from_secs(5);
+
+/// An open file without valuable data, under the durable name `<sequence>.new`.
+#[derive(Clone, Copy, Debug)]
+pub struct Spare {
+    pub sequence: u64,
+    pub file: FileId,
+    pub file_bytes: u64,
+    /// Bytes at the start of the file that commits have written.
+    pub written_bytes: u64,
+    /// The file is removed if it is not reused by then.
+    pub kept_until: Monotonic,
+}
+
+/// The variable fields of the next segment's header: see [`SegmentHeader`].
+#[derive(Clone, Copy, Debug)]
+pub struct HeaderFields {
+    pub nonce: u64,
+    pub supersedes: Option<Lsn>,
+    pub is_from_snapshot: bool,
+    pub durable_end: Lsn,
+    pub epoch: Epoch,
+    pub unreplaced: Option<Position>,
+}
+
+/// A request for a segment in reserved disk space.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ReserveRequest {
+    /// Smallest useful size of the segment, in bytes.
+    pub bytes: u64,
+    /// Preferred size if there is room, in bytes.
+    pub bytes_preferred: u64,
+    pub access: ReserveAccess,
+}
+
+impl ReserveRequest {
+    pub fn of(bytes: u64) -> Self {
+        Self { bytes, bytes_preferred: 0, access: ReserveAccess::All }
+    }
+
+    /// Size of the next attempt.
+    fn bytes_tried(&self) -> u64 {
+        self.bytes.max(self.bytes_preferred)
+    }
+}
+
+/// The next disk order, or the one in flight.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Idle,
+    /// Begin at this time. Later than now if the disk was full.
+    Begin(Monotonic),
+    RemoveLeftover,
+    AskSpace,
+    Create,
+    /// Write the segment header.
+    Head,
+    Flush,
+    Name,
+    SyncName,
+    Ready,
+    /// The file is unusable. It is closed and removed, and the preparation begins again at the given time.
+    DiscardClose(Monotonic),
+    DiscardRemove(Monotonic),
+}
+
+/// A segment that is ready for use.
+#[derive(Clone, Copy, Debug)]
+pub struct Prepared {
+    pub sequence: u64,
+    pub file: FileId,
+    pub file_bytes: u64,
+    pub nonce: u64,
+    /// Made of reserved disk space. Batches may use it only after a regular segment is available as well.
+    pub is_reserved: bool,
+    /// Bytes at the start of the file that need no zeros, since they were written before.
+    pub written_bytes: u64,
+}
+
+/// Prepares the next segment, and keeps expired files for reuse.
+#[derive(Debug)]
+pub struct Preparer {
+    stage: Stage,
+    in_flight: bool,
+    next: Prepared,
+    bytes_wanted: u64,
+    /// Smallest size that is accepted while the disk is full.
+    bytes_least: u64,
+    /// The segment may use reserved disk space: an entry that frees space waits for it, or an entry that must come
+    /// before.
+    reserve_requested: bool,
+    reserve: ReserveRequest,
+    /// Spare files, ordered by size, largest last. There are at most [`SPARES_MAX`].
+    spares: Vec<Spare>,
+    /// The last attempt found the disk full.
+    was_full: bool,
+    backoff: Nanos,
+    /// When to remove an unused segment in reserved disk space.
+    discard_at: Monotonic,
+}
+
+/// The state of the log that a step of the preparation depends on.
+pub struct PrepareContext<'a> {
+    pub config: &'a LogConfig,
+    pub counters: &'a mut LogCounters,
+    pub now: Monotonic,
+    pub header: HeaderFields,
+    /// No segment is active yet.
+    pub is_start: bool,
+}
+
+impl Preparer {
+    pub fn new() -> Self {
+        Self {
+            stage: Stage::Idle,
+            in_flight: false,
+            next: Prepared {
+                sequence: 0,
+                file: FileId(0),
+                file_bytes: 0,
+                nonce: 0,
+                is_reserved: false,
+                written_bytes: 0,
+            },
+            bytes_wanted: 0,
+            bytes_least: 0,
+            reserve_requested: false,
+            reserve: ReserveRequest::default(),
+            spares: Vec::new(),
+            was_full: false,
+            backoff: BACKOFF.first,
+            discard_at: Monotonic(0),
+        }
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.stage == Stage::Ready
+    }
+
+    /// True if a regular segment is ready: one that batches may use.
+    pub fn has_next(&self) -> bool {
+        self.is_ready() && !self.next.is_reserved
+    }
+
+    /// Allows the next segment to use reserved disk space. An attempt that waits for free space starts at once if the
+    /// request is new, or smaller than the one before.
+    pub fn request_reserve(&mut self, need: ReserveRequest) {
+        // State asks again and again. It must not displace an entry that frees space, nor undo the fallback to a small size.
+        if need.access == ReserveAccess::State
+            && self.reserve_requested
+            && self.reserve.access >= need.access
+        {
+            return;
+        }
+        let is_more_modest = need.bytes < self.reserve.bytes || need.access > self.reserve.access;
+        let is_news = !std::mem::replace(&mut self.reserve_requested, true) || is_more_modest;
+        self.reserve = need;
+        if let Stage::Begin(until) = &mut self.stage
+            && is_news
+        {
+            *until = Monotonic(0);
+        }
+    }
+
+    /// The cleaner has freed space: an attempt that waits for some starts at once.
+    pub fn on_space_freed(&mut self) {
+        if let Stage::Begin(until) = &mut self.stage {
+            *until = Monotonic(0);
+        }
+    }
+
+    /// True if the disk was full at the last attempt.
+    pub fn is_full(&self) -> bool {
+        self.was_full
+    }
+
+    /// When [`Self::advance`] has to be called again at the latest.
+    pub fn backoff_until(&self) -> Option<Monotonic> {
+        match self.stage {
+            Stage::Begin(until) => Some(until),
+            Stage::Ready if self.next.is_reserved => Some(self.discard_at),
+            _ => None,
+        }
+    }
+
+    /// Takes an expired file for reuse. Returns a file that has to be closed and removed if there are too many.
+    pub fn offer_spare(&mut self, spare: Spare) -> Option<Spare> {
+        self.on_space_freed();
+        let at = self.spares.partition_point(|known| known.file_bytes <= spare.file_bytes);
+        self.spares.insert(at, spare);
+        (self.spares.len() > SPARES_MAX).then(|| self.spares.remove(0))
+    }
+
+    pub fn has_spares(&self) -> bool {
+        !self.spares.is_empty()
+    }
+
+    /// Hands over the spare files whose time ends by `time`, to be removed.
+    pub fn take_spares(&mut self, time: Monotonic) -> impl Iterator<Item = Spare> {
+        self.spares.extract_if(.., move |spare| spare.kept_until <= time)
+    }
+
+    /// Bytes of the next segment and of the spare files.
+    pub fn file_bytes(&self) -> u64 {
+        let next = if self.is_ready() { self.next.file_bytes } else { 0 };
+        next + self.spares.iter().map(|spare| spare.file_bytes).sum::<u64>()
+    }
+
+    /// Forgets all files, which the log closes. Only while no order is in flight.
+    pub fn abandon(&mut self) {
+        assert!(!self.in_flight);
+        self.stage = Stage::Idle;
+        self.spares.clear();
+    }
+
+    /// Begins with the next segment. Only when idle. While the disk is full, `bytes_least` is enough, or the size that
+    /// [`Self::request_reserve`] has given.
+    pub fn begin(&mut self, sequence: u64, bytes_wanted: u64, bytes_least: u64) {
+        assert_eq!(self.stage, Stage::Idle);
+        self.next.sequence = sequence;
+        self.bytes_wanted = bytes_wanted;
+        self.bytes_least = bytes_least.min(bytes_wanted);
+        (self.reserve_requested, self.reserve) = (false, ReserveRequest::default());
+        self.stage = Stage::Begin(Monotonic(0));
+    }
+
+    /// The segment, if it can be used now.
+    pub fn take_ready(&mut self) -> Option<Prepared> {
+        if !self.is_ready() {
+            return None;
+        }
+        self.stage = Stage::Idle;
+        Some(self.next)
+    }
+
+    /// Requires a segment of at least `bytes`, or `bytes_last` if it is made of reserved disk space. Discards a ready
+    /// one that is smaller.
+    pub fn demand(&mut self, bytes: u64, bytes_last: u64) {
+        self.reserve.bytes = self.reserve.bytes.max(bytes_last);
+        self.bytes_least = self.bytes_least.max(bytes);
+        self.bytes_wanted = self.bytes_wanted.max(bytes);
+        let enough = if self.next.is_reserved { bytes_last } else { bytes };
+        if self.stage == Stage::Ready && self.next.file_bytes < enough {
+            // The next attempt must not give the same size.
+            self.reserve.bytes = self.reserve.bytes.max(enough);
+            self.stage = Stage::DiscardClose(Monotonic(0));
+        }
+    }
+
+    /// Discards the ready segment, and prepares one of `bytes` in its place.
+    pub fn replace_ready(&mut self, bytes: u64) {
+        assert_eq!(self.stage, Stage::Ready);
+        self.bytes_wanted = bytes;
+        self.bytes_least = bytes;
+        self.stage = Stage::DiscardClose(Monotonic(0));
+    }
+
+    /// The next disk order, if one is due. At most one is in flight.
+    pub fn advance(
+        &mut self,
+        around: &mut PrepareContext<'_>,
+        memory: &mut dyn Memory,
+        new_file: impl FnOnce() -> FileId,
+    ) -> Option<DiskOrder> {
+        if self.in_flight {
+            return None;
+        }
+        let order = self.next_order(around, memory, new_file)?;
+        self.in_flight = true;
+        Some(order)
+    }
+
+    fn next_order(
+        &mut self,
+        around: &mut PrepareContext<'_>,
+        memory: &mut dyn Memory,
+        new_file: impl FnOnce() -> FileId,
+    ) -> Option<DiskOrder> {
+        let config = around.config;
+        let (directory, lane) = (config.directory, config.lane);
+
+        if let Stage::Begin(until) = self.stage {
+            if around.now < until {
+                return None;
+            }
+            self.begin_now(around.counters);
+        }
+
+        if self.stage == Stage::Ready && self.next.is_reserved && around.now >= self.discard_at {
+            // Another lane may need the room, or there is enough for a regular segment now.
+            self.reserve_requested = false;
+            self.stage = Stage::DiscardClose(Monotonic(0));
+        }
+        // A lane needs its first segment to lead, to follow, and to free disk space.
+        self.reserve_requested |= around.is_start;
+
+        // Read only here, since `begin_now` may have chosen a spare file.
+        let file = self.next.file;
+        Some(match self.stage {
+            Stage::Idle | Stage::Begin(_) | Stage::Ready => return None,
+            Stage::RemoveLeftover => {
+                DiskOrder::Remove { place: name::preparation(directory, lane, self.next.sequence) }
+            }
+            Stage::AskSpace => DiskOrder::Space { directory },
+            Stage::Create => {
+                self.next.file = new_file();
+                let place = name::preparation(directory, lane, self.next.sequence);
+                DiskOrder::Create { file: self.next.file, place, bytes: self.next.file_bytes }
+            }
+            Stage::Head => {
+                let HeaderFields {
+                    nonce,
+                    supersedes,
+                    is_from_snapshot,
+                    durable_end,
+                    epoch,
+                    unreplaced,
+                } = around.header;
+                self.next.nonce = nonce;
+                let header = SegmentHeader {
+                    lane,
+                    cluster: config.cluster,
+                    incarnation: config.incarnation,
+                    sequence: self.next.sequence,
+                    nonce,
+                    supersedes,
+                    is_from_snapshot,
+                    durable_end,
+                    epoch,
+                    unreplaced,
+                    file_bytes: self.next.file_bytes,
+                    replaces_through: None,
+                    rewrites: 0,
+                };
+                let slot = memory.allocate(COMMITS_START as usize);
+                header.write_blocks(memory.bytes_mut(slot));
+                around.counters.bytes_header += COMMITS_START;
+                DiskOrder::Write { file, position: 0, slot, len: COMMITS_START as u32 }
+            }
+            Stage::Flush => DiskOrder::Flush { file },
+            Stage::Name => {
+                DiskOrder::Rename { file, to: name::segment(directory, lane, self.next.sequence) }
+            }
+            Stage::SyncName => DiskOrder::SyncFolder { place: name::folder(directory, lane) },
+            Stage::DiscardClose(_) => DiskOrder::Close { file },
+            Stage::DiscardRemove(_) => {
+                DiskOrder::Remove { place: name::segment(directory, lane, self.next.sequence) }
+            }
+        })
+    }
+
+    fn begin_now(&mut self, counters: &mut LogCounters) {
+        let least = match (self.was_full, self.reserve_requested) {
+            (false, _) => self.bytes_wanted,
+            (true, false) => self.bytes_least,
+            (true, true) => self.reserve.bytes_tried(),
+        };
+        self.next.is_reserved = false;
+        if let Some(spare) = self.spares.pop_if(|largest| largest.file_bytes >= least) {
+            self.next.file = spare.file;
+            self.next.file_bytes = spare.file_bytes;
+            self.next.written_bytes = spare.written_bytes;
+            self.stage = Stage::Head;
+            counters.segments_recycled += 1;
+            return;
+        }
+        self.next.file_bytes = least;
+        self.next.written_bytes = COMMITS_START;
+        self.stage = Stage::RemoveLeftover;
+    }
+
+    /// The disk order in flight is complete. `is_start`: no segment is active yet.
+    pub fn on_done(
+        &mut self,
+        config: &LogConfig,
+        counters: &mut LogCounters,
+        now: Monotonic,
+        is_start: bool,
+        done: &DiskDone,
+    ) -> Result<(), LogFailure> {
+        assert!(self.in_flight);
+        self.in_flight = false;
+
+        let error = match done {
+            DiskDone::Failed(error) => Some(*error),
+            _ => None,
+        };
+        match (self.stage, error) {
+            (Stage::RemoveLeftover, _) if config.reserve_bytes > 0 => self.stage = Stage::AskSpace,
+            (Stage::RemoveLeftover, _) => self.stage = Stage::Create,
+            (Stage::AskSpace, _) => {
+                let may_create = self.choose_size(config, is_start, done);
+                self.stage = match may_create {
+                    true => Stage::Create,
+                    false => Stage::Begin(self.on_full(counters, now)),
+                };
+            }
+            // A lack of space or of file descriptors may pass. So the log does not fail, and tries again later.
+            (Stage::Create, Some(DiskError::Full | DiskError::Resources | DiskError::Exists)) => {
+                self.stage = Stage::Begin(self.on_full(counters, now));
+            }
+            (Stage::Create, None) => {
+                counters.segments_created += 1;
+                counters.segments_reserved += u64::from(self.next.is_reserved);
+                self.stage = Stage::Head;
+            }
+            (Stage::Head, Some(DiskError::Full)) => {
+                self.stage = Stage::DiscardClose(self.on_full(counters, now));
+            }
+            (Stage::Head, None) => self.stage = Stage::Flush,
+            (Stage::Flush, None) => self.stage = Stage::Name,
+            (Stage::Name, None) if is_planted(Bug::DirectoryNotSynced) => {
+                self.on_ready(counters, now);
+            }
+            (Stage::Name, None) => self.stage = Stage::SyncName,
+            (Stage::SyncName, None) => self.on_ready(counters, now),
+            (Stage::DiscardClose(until), _) => self.stage = Stage::DiscardRemove(until),
+            (Stage::DiscardRemove(until), _) => self.stage = Stage::Begin(until),
+            (Stage::Flush, Some(_)) => return Err(LogFailure::Flush),
+            (_, Some(_)) => return Err(LogFailure::Write),
+            (stage, None) => unreachable!("no order is given in {stage:?}"),
+        }
+        Ok(())
+    }
+
+    /// Chooses the size of a new file by the free space of the disk. False if there is no room for it.
+    fn choose_size(&mut self, config: &LogConfig, is_start: bool, done: &DiskDone) -> bool {
+        let lacks = |bytes: u64, reserve: u64| {
+            let wanted = bytes.saturating_add(reserve);
+            matches!(done, DiskDone::Space { free_bytes } if *free_bytes < wanted)
+        };
+
+        // If a regular size has room, a regular segment is made. A smaller one counts as reserved, even if it alone would
+        // leave enough free space.
+        let share_bytes = match *done {
+            DiskDone::Space { free_bytes } => {
+                blocks(free_bytes.saturating_sub(config.reserve_bytes) / FREE_SPACE_SHARES)
+            }
+            _ => u64::MAX,
+        };
+        let regular_bytes = self.next.file_bytes.min(share_bytes).max(self.bytes_least);
+        self.next.is_reserved = lacks(regular_bytes, config.reserve_bytes);
+        if !self.next.is_reserved {
+            self.next.file_bytes = regular_bytes;
+            return true;
+        }
+
+        let (bytes, reserve) = (self.next.file_bytes, self.reserve);
+        let kept_free = if is_start {
+            // The first segment after a start may use whatever is free. Without it, no space is ever freed.
+            0
+        } else if bytes > reserve.bytes {
+            reserve.access.kept_free_by_large_segment(config)
+        } else {
+            reserve.access.kept_free(config)
+        };
+        self.reserve_requested && bytes <= reserve.bytes_tried() && !lacks(bytes, kept_free)
+    }
+
+    fn on_ready(&mut self, counters: &mut LogCounters, now: Monotonic) {
+        self.stage = Stage::Ready;
+        self.backoff = BACKOFF.first;
+        if self.next.is_reserved {
+            self.was_full = true;
+            self.discard_at = now + RESERVED_TIME_MAX;
+        } else if self.was_full {
+            self.was_full = false;
+            counters.disk_full_recovered += 1;
+        }
+    }
+
+    /// Notes that the disk is full. Returns when to try again: at once if a smaller file will do, else after a growing
+    /// delay.
+    fn on_full(&mut self, counters: &mut LogCounters, now: Monotonic) -> Monotonic {
+        counters.disk_full += 1;
+        self.was_full = true;
+        if self.reserve_requested && self.next.file_bytes > self.reserve.bytes {
+            if self.next.file_bytes <= self.reserve.bytes_preferred {
+                self.reserve.bytes_preferred = 0;
+            }
+            return now;
+        }
+        let until = if is_planted(Bug::FullDiskNeverRetried) {
+            Monotonic(u64::MAX / 2)
+        } else {
+            now + self.backoff
+        };
+        self.backoff = BACKOFF.next_pause(self.backoff);
+        until
+    }
+}

@@ -1,0 +1,505 @@
+//! Segments in memory. The active segment takes commits and collects its index. Of a sealed one little more is held
+//! than the place of its footer, which has the index on disk.
+
+use std::rc::Rc;
+
+use corelog_base::io::disk::FileId;
+use corelog_base::io::time::Monotonic;
+use corelog_base::limits::{BLOCK_BYTES, SEGMENT_BYTES_MAX};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::highest_timestamp;
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{Lsn, PartitionId};
+
+use crate::format::checkpoint::PartitionImage;
+use crate::format::footer::{IndexPartition, IndexPoint, SegmentIndex, Trailer};
+use crate::format::{COMMITS_START, footer, pages};
+use crate::state::epochs::Epochs;
+use crate::state::partitions::{ActivePart, Part, Partition, Partitions};
+
+/// A batch that begins this many bytes behind its partition's latest point gets a new one.
+pub const POINT_EVERY_BYTES: u64 = 64 << 10;
+/// Time between two points of a partition, in ms, which is the precision of retention by age.
+const POINT_EVERY_MS: u64 = 2_000;
+/// Segments are sized for this many points. Their 4 MB are laid out in one step, and fit a lane's cache of pages.
+pub const POINTS_TARGET: u64 = 100_000;
+/// The active segment is sealed at this number of points, if the next one is ready.
+const POINTS_FULL: usize = 125_000;
+/// A segment that cannot end gets coarse points from this number on, so that its footer stays below 16 MiB.
+const EXACT_POINTS_MAX: usize = 250_000;
+
+const _: () =
+    assert!(SEGMENT_BYTES_MAX <= u32::MAX as usize / 2, "a point has a position of 32 bits");
+
+/// An index point that names the previous one of the same partition.
+#[derive(Clone, Copy, Debug)]
+struct ChainedPoint {
+    point: IndexPoint,
+    previous: u32,
+}
+
+/// The segment that takes commits.
+#[derive(Debug)]
+pub struct ActiveSegment {
+    pub sequence: u64,
+    pub file: FileId,
+    pub file_bytes: u64,
+    pub nonce: u64,
+    /// File position of the next commit.
+    pub position: u64,
+    /// File position behind the last durable commit.
+    pub durable_position: u64,
+    pub commits: u64,
+    pub first_lsn: Lsn,
+    /// Append time of the last entry.
+    time_last: i64,
+    /// Epoch of the last entry.
+    pub epoch_last: u64,
+    /// LSN after the last entry that is replayed to the shard. 0: there is none.
+    pub replay_end: u64,
+    /// See [`super::prepare::Prepared`].
+    pub is_reserved: bool,
+    points: Vec<ChainedPoint>,
+    /// Indexes of the partitions that have batches in this segment.
+    touched: Vec<u32>,
+}
+
+/// A batch, as the index records it.
+#[derive(Clone, Copy, Debug)]
+pub struct Indexed {
+    pub base: u64,
+    pub next: u64,
+    pub lsn: u64,
+    pub position: u64,
+    pub bytes: u64,
+    pub time: i64,
+    /// Highest timestamp of its records. `i64::MIN`: it has none, or they are lost.
+    pub timestamp_max: i64,
+}
+
+impl Indexed {
+    /// `head`: the body of the entry, at least up to the end of the batch header. Empty if the body is corrupt.
+    pub fn of(header: &EntryHeader, head: &[u8], position: u64) -> Self {
+        Self {
+            base: header.base_offset.0,
+            next: header.next_offset().0,
+            lsn: header.lsn.0,
+            position,
+            bytes: header.entry_bytes() as u64,
+            time: header.append_time,
+            timestamp_max: highest_timestamp(head).unwrap_or(i64::MIN),
+        }
+    }
+}
+
+impl ActiveSegment {
+    pub fn new(sequence: u64, file: FileId, file_bytes: u64, nonce: u64, first_lsn: Lsn) -> Self {
+        Self {
+            sequence,
+            file,
+            file_bytes,
+            nonce,
+            position: COMMITS_START,
+            durable_position: COMMITS_START,
+            commits: 0,
+            first_lsn,
+            time_last: 0,
+            epoch_last: 0,
+            replay_end: 0,
+            is_reserved: false,
+            points: Vec::new(),
+            touched: Vec::new(),
+        }
+    }
+
+    /// Reuses the lists of an earlier segment, to save allocations.
+    pub fn reuse_lists(mut self, room: SparePoints) -> Self {
+        self.points = room.points;
+        self.touched = room.touched;
+        self
+    }
+
+    pub fn has_batches(&self) -> bool {
+        !self.touched.is_empty()
+    }
+
+    pub fn is_index_full(&self) -> bool {
+        self.points.len() >= POINTS_FULL
+    }
+
+    fn stamp(&self) -> u64 {
+        self.sequence + 1
+    }
+
+    /// The partition's data in this segment, if it has any.
+    pub fn active_part(&self, partition: &Partition) -> Option<ActivePart> {
+        (partition.active.stamp == self.stamp()).then_some(partition.active)
+    }
+
+    /// Upper bound of the footer's bytes after one more entry.
+    pub fn footer_bound(&self, states: usize, epochs: usize) -> u64 {
+        let points = self.points.len() as u64 + 1;
+        let lane_points = points.min(self.file_bytes / pages::LANE_POINT_EVERY_BYTES + 1);
+        footer::bytes_bound(
+            self.touched.len() as u64 + 1,
+            points + lane_points,
+            states as u64 + 1,
+            epochs as u64 + 1,
+        )
+    }
+
+    /// Notes time and epoch of the segment's next entry.
+    pub fn note(&mut self, header: &EntryHeader) {
+        self.epoch_last = self.epoch_last.max(header.epoch.0);
+        if header.kind != EntryKind::Gap {
+            self.time_last = header.append_time;
+        }
+    }
+
+    /// Adds a batch to the index.
+    pub fn index(&mut self, at: u32, partition: &mut Partition, entry: Indexed) {
+        let stamp = self.stamp();
+        let state = &mut partition.active;
+        let is_first = state.stamp != stamp;
+        if is_first {
+            *state = ActivePart {
+                stamp,
+                first_offset: entry.base,
+                time_max: entry.time,
+                timestamp_max: entry.timestamp_max,
+                ..ActivePart::default()
+            };
+            self.touched.push(at);
+        }
+
+        // A point has no block without a byte of its partition (I23). Points by time let retention move a log start
+        // promptly, and points by distance bound the bytes in front of a wanted offset.
+        let needs_point = match self.points.get(state.last_point as usize).filter(|_| !is_first) {
+            None => true,
+            Some(_) if self.points.len() >= EXACT_POINTS_MAX => {
+                state.bytes_since_point >= POINT_EVERY_BYTES
+            }
+            Some(ChainedPoint { point, .. }) => {
+                let distance = entry.position - u64::from(point.position);
+                entry.position >= point.end() + BLOCK_BYTES as u64
+                    || distance >= POINT_EVERY_BYTES
+                    || entry.time.abs_diff(state.point_time) >= POINT_EVERY_MS
+            }
+        };
+        if needs_point {
+            let point = IndexPoint {
+                offset: entry.base,
+                lsn: entry.lsn,
+                position: entry.position as u32,
+                length: 0,
+                time: entry.time,
+                timestamp_max: entry.timestamp_max,
+            };
+            let previous = state.last_point;
+            state.last_point = self.points.len() as u32;
+            state.points += 1;
+            state.bytes_since_point = 0;
+            state.point_time = entry.time;
+            self.points.push(ChainedPoint { point, previous });
+        }
+
+        state.bytes += entry.bytes;
+        state.bytes_since_point += entry.bytes;
+        state.next_offset = entry.next;
+        state.time_max = state.time_max.max(entry.time);
+        state.timestamp_max = state.timestamp_max.max(entry.timestamp_max);
+        let point = &mut self.points[state.last_point as usize].point;
+        if needs_point || !is_planted(Bug::PointTooShort) {
+            point.length = (entry.position + entry.bytes - u64::from(point.position)) as u32;
+        }
+        point.time = point.time.max(entry.time);
+        point.timestamp_max = point.timestamp_max.max(entry.timestamp_max);
+    }
+
+    /// The points of a partition, latest first.
+    pub fn points_back(&self, state: &ActivePart) -> impl Iterator<Item = IndexPoint> {
+        let chain = std::iter::successors(self.points.get(state.last_point as usize), |chained| {
+            self.points.get(chained.previous as usize)
+        });
+        chain.take(state.points as usize).map(|chained| chained.point)
+    }
+
+    /// The points of a partition, in the order of offsets.
+    pub fn points_of(&self, state: &ActivePart) -> Vec<IndexPoint> {
+        let mut points: Vec<_> = self.points_back(state).collect();
+        points.reverse();
+        points
+    }
+
+    /// Latest point at or before an entry. A reader starts there to look for the entry.
+    pub fn point_before(&self, lsn: Lsn) -> Option<IndexPoint> {
+        let after = self.points.partition_point(|chained| chained.point.lsn <= lsn.0);
+        Some(self.points.get(after.checked_sub(1)?)?.point)
+    }
+
+    /// The index of the segment, if it ends at this LSN.
+    pub fn build_index(
+        &mut self,
+        partitions: &Partitions,
+        epochs: &Epochs,
+        end_lsn: Lsn,
+    ) -> SegmentIndex {
+        self.touched.sort_unstable_by_key(|at| partitions.list[*at as usize].id);
+        let mut index = SegmentIndex {
+            first_lsn: self.first_lsn.0,
+            end_lsn: end_lsn.0,
+            epoch_last: self.epoch_last,
+            time_last: self.time_last,
+            commits_end: self.position,
+            replay_end: self.replay_end,
+            partitions: Vec::with_capacity(self.touched.len()),
+            points: Vec::with_capacity(self.points.len()),
+            states: states(partitions),
+            epochs: epochs.images(),
+        };
+
+        for at in &self.touched {
+            let partition = &partitions.list[*at as usize];
+            let state = partition.active;
+            let point_first = index.points.len();
+            index.points.extend(self.points_back(&state));
+            index.points[point_first..].reverse();
+            index.partitions.push(IndexPartition {
+                partition: partition.id.0,
+                point_first: point_first as u32,
+                point_count: state.points,
+                first_offset: state.first_offset,
+                next_offset: state.next_offset,
+                bytes: state.bytes,
+                time_max: state.time_max,
+                timestamp_max: state.timestamp_max,
+            });
+        }
+        index
+    }
+
+    /// Seals the segment, with its index so far. Also returns the emptied lists, for the next segment.
+    pub fn seal(
+        mut self,
+        partitions: &Partitions,
+        epochs: &Epochs,
+        end_lsn: Lsn,
+    ) -> (SealedSegment, SparePoints) {
+        let index = self.build_index(partitions, epochs, end_lsn);
+        let sealed = SealedSegment::new(
+            self.sequence,
+            self.file,
+            self.file_bytes,
+            self.nonce,
+            Rc::new(index),
+            IndexLocation::Memory,
+        );
+        self.points.clear();
+        self.touched.clear();
+        (sealed, SparePoints { points: self.points, touched: self.touched })
+    }
+}
+
+/// Emptied lists of a sealed segment, which the next one reuses.
+#[derive(Debug, Default)]
+pub struct SparePoints {
+    points: Vec<ChainedPoint>,
+    touched: Vec<u32>,
+}
+
+/// Bounds of all partitions at this moment, for checkpoints and footers.
+pub fn states(partitions: &Partitions) -> Vec<PartitionImage> {
+    let image = |partition: &Partition| PartitionImage {
+        partition: partition.id.0,
+        deleted: u32::from(partition.deleted),
+        // A log start entry before this image may say it already. The next recovery does not read that entry.
+        log_start: partition.log_start.max(partition.log_start_announced).0,
+        next_offset: partition.next_offset.0,
+    };
+    // A deleted partition is forgotten once its last byte is gone. Its id is never used again.
+    let is_kept = |partition: &&Partition| !partition.is_gone();
+    partitions.list.iter().filter(is_kept).map(image).collect()
+}
+
+/// Returns the [`states`] without the effects of uncommitted entries.
+pub fn committed_states(partitions: &Partitions) -> Vec<PartitionImage> {
+    let written = partitions
+        .list
+        .iter()
+        .filter(|partition| !partition.deleted && partition.committed_end.0 > 0);
+    written
+        .map(|partition| PartitionImage {
+            partition: partition.id.0,
+            deleted: 0,
+            log_start: partition.log_start.0,
+            next_offset: partition.committed_end.0,
+        })
+        .collect()
+}
+
+/// Location of a sealed segment's index.
+#[derive(Clone, Debug)]
+pub enum IndexLocation {
+    /// In memory. The footer will be written.
+    Memory,
+    /// In memory, and never on disk: the footer has no room, or must not be written. The next recovery scans the
+    /// segment.
+    MemoryForGood,
+    /// As `MemoryForGood`, and the index may lack batches, since entries of the segment are lost.
+    Incomplete,
+    /// In the footer on disk.
+    Footer(Trailer),
+}
+
+/// Whether the cleaner wants to rewrite a segment.
+#[derive(Clone, Copy, Debug)]
+pub enum CleaningState {
+    NotWorthwhile,
+    WorthwhileSince(Monotonic),
+    /// A rewrite was given up.
+    RetryAt(Monotonic),
+}
+
+/// A segment that takes no more commits. A flat summary of its header and footer, hence the many fields.
+#[derive(Debug)]
+pub struct SealedSegment {
+    pub sequence: u64,
+    pub file: FileId,
+    pub file_bytes: u64,
+    pub nonce: u64,
+    pub first_lsn: Lsn,
+    pub end_lsn: Lsn,
+    pub commits_end: u64,
+    pub replay_end: u64,
+    /// Partitions with data in this segment, sorted by id.
+    pub parts: Vec<Part>,
+    pub index_location: IndexLocation,
+    /// The index, if it is not on disk.
+    pub index: Option<Rc<SegmentIndex>>,
+    /// The segment was prepared and never used. It can be removed at any time.
+    pub is_unused: bool,
+    /// Set if the cleaner wrote the segment: sequence of the last one that it replaces.
+    pub replaces_through: Option<u64>,
+    /// Number of rewrites that have led to this segment.
+    pub rewrites: u32,
+    /// Sums of `bytes` and `expired_bytes` of all parts.
+    pub batch_bytes: u64,
+    pub expired_bytes: u64,
+    /// Share of `expired_bytes` that the last rewrite could not remove: a log start lies inside a batch.
+    pub stuck_bytes: u64,
+    pub cleaning: CleaningState,
+}
+
+impl SealedSegment {
+    pub fn new(
+        sequence: u64,
+        file: FileId,
+        file_bytes: u64,
+        nonce: u64,
+        index: Rc<SegmentIndex>,
+        index_location: IndexLocation,
+    ) -> Self {
+        let part = |entry: &IndexPartition| Part {
+            partition: PartitionId(entry.partition),
+            point_end: entry.point_first + entry.point_count,
+            first: entry.first_offset,
+            next: entry.next_offset,
+            bytes: entry.bytes,
+            expired_bytes: 0,
+            time_max: entry.time_max,
+            timestamp_max: entry.timestamp_max,
+        };
+        let is_empty = index.commits_end == COMMITS_START;
+        Self {
+            sequence,
+            file,
+            file_bytes,
+            nonce,
+            first_lsn: Lsn(index.first_lsn),
+            end_lsn: Lsn(index.end_lsn),
+            commits_end: index.commits_end,
+            replay_end: index.replay_end,
+            parts: index.partitions.iter().map(part).collect(),
+            index_location,
+            replaces_through: None,
+            rewrites: 0,
+            batch_bytes: index.partitions.iter().map(|part| part.bytes).sum(),
+            expired_bytes: 0,
+            stuck_bytes: 0,
+            cleaning: CleaningState::NotWorthwhile,
+            index: Some(index),
+            is_unused: is_empty,
+        }
+    }
+
+    /// True if the segment has no commits.
+    pub fn is_empty(&self) -> bool {
+        self.commits_end == COMMITS_START
+    }
+
+    pub fn last_sequence(&self) -> u64 {
+        self.replaces_through.unwrap_or(self.sequence)
+    }
+
+    /// True if no batch in the segment may be read any more.
+    pub fn is_expired(&self, partitions: &Partitions) -> bool {
+        self.parts.iter().all(|part| {
+            partitions
+                .get(part.partition)
+                .is_some_and(|partition| part.next <= partition.expired_end())
+        })
+    }
+
+    /// Bytes of the file that were written. The rest was only allocated.
+    pub fn written_bytes(&self) -> u64 {
+        match &self.index_location {
+            IndexLocation::Footer(trailer) => {
+                self.commits_end + self.file_bytes.saturating_sub(trailer.image_position)
+            }
+            _ => self.commits_end,
+        }
+    }
+
+    /// Counts the expired bytes of a partition again. True if it has no live batches here.
+    pub fn count_expired(&mut self, partition: &mut Partition) -> bool {
+        let Ok(at) = self.parts.binary_search_by_key(&partition.id, |part| part.partition) else {
+            return true;
+        };
+        let part = &mut self.parts[at];
+        let more = partition
+            .expired_share(part.first..part.next, part.bytes)
+            .saturating_sub(part.expired_bytes);
+        part.expired_bytes += more;
+        self.expired_bytes += more;
+        partition.expiry.bytes += more;
+        part.next <= partition.expired_end()
+    }
+
+    pub fn find(&self, partition: PartitionId) -> Option<&Part> {
+        self.parts.get(self.page_of(partition)?)
+    }
+
+    pub fn trailer(&self) -> Option<&Trailer> {
+        if let IndexLocation::Footer(trailer) = &self.index_location { Some(trailer) } else { None }
+    }
+
+    pub fn point_count(&self) -> u64 {
+        self.parts.last().map_or(0, |last| last.point_end.into())
+    }
+
+    /// Number of the index page with the points of a partition.
+    pub fn page_of(&self, partition: PartitionId) -> Option<usize> {
+        self.parts.binary_search_by_key(&partition, |part| part.partition).ok()
+    }
+
+    /// Number of the index page for searches by LSN.
+    pub fn lane_page(&self) -> usize {
+        self.parts.len()
+    }
+
+    /// Position of a page, counted from the first one. `None` behind the lane page.
+    pub fn page_start(&self, number: usize) -> Option<usize> {
+        let before = self.parts.get(..number)?;
+        Some(pages::start_of(number, before.last().map_or(0, |last| last.point_end)))
+    }
+}

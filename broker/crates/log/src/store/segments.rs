@@ -1,0 +1,287 @@
+//! The segments of the log: the active one, the sealed ones, and the next one that is being prepared.
+
+use std::collections::VecDeque;
+use std::ops::{Range, RangeInclusive};
+
+use corelog_base::io::random::Random;
+use corelog_protocol::entry::entry_bytes;
+use corelog_protocol::ids::Lsn;
+
+use super::footer::FooterJob;
+use super::prepare::{HeaderFields, PrepareContext, Prepared, Preparer};
+use super::segment::{ActiveSegment, POINTS_TARGET, SealedSegment, SparePoints};
+use crate::format::commit_header::COMMIT_HEADER_BYTES;
+use crate::format::{COMMITS_START, blocks, checkpoint, footer};
+use crate::state::partitions::{Part, Partition, Partitions};
+use crate::state::producers::Producers;
+use crate::state::tail::Tail;
+use crate::step::{Common, Io, LogConfig, Purpose};
+use crate::wiring::replica::ReplicaState;
+
+pub struct Segments {
+    pub active: Option<ActiveSegment>,
+    /// Oldest first.
+    pub sealed: VecDeque<SealedSegment>,
+    pub preparer: Preparer,
+    /// Sequence of the next segment file.
+    pub next_sequence: u64,
+    /// The active segment is full, and the roll has to wait.
+    pub needs_roll: bool,
+    /// The log was rebuilt from a snapshot: the first segment of this start voids all older ones.
+    pub is_from_snapshot: bool,
+    /// Bytes of the leader's records in the latest segments, counted while these use reserved disk space.
+    pub reserved_bytes: u64,
+    /// The footer that is being written.
+    pub(crate) footer: Option<FooterJob>,
+    /// False if no sealed segment needs a footer. Spares each step a search through thousands of segments.
+    pub(crate) may_lack_footers: bool,
+    /// Expired bytes are counted in the segments below this sequence.
+    counted_end: u64,
+    spare_points: SparePoints,
+    random: Random,
+}
+
+impl Segments {
+    pub fn new(random: Random) -> Self {
+        Self {
+            active: None,
+            sealed: VecDeque::new(),
+            preparer: Preparer::new(),
+            next_sequence: 0,
+            needs_roll: false,
+            is_from_snapshot: false,
+            reserved_bytes: 0,
+            footer: None,
+            may_lack_footers: false,
+            counted_end: 0,
+            spare_points: SparePoints::default(),
+            random,
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.sealed.len() + usize::from(self.active.is_some())
+    }
+
+    pub fn find_sealed(&self, sequence: u64) -> Option<&SealedSegment> {
+        self.sealed.iter().find(|sealed| sealed.sequence == sequence)
+    }
+
+    /// The sealed segment that has this entry.
+    pub fn sealed_with(&self, lsn: Lsn) -> Option<&SealedSegment> {
+        self.sealed.iter().find(|sealed| sealed.first_lsn <= lsn && lsn < sealed.end_lsn)
+    }
+
+    /// The sealed segments that have entries with an LSN.
+    pub fn sealed_with_entries(&self) -> impl Iterator<Item = &SealedSegment> + Clone {
+        self.sealed.iter().filter(|sealed| sealed.end_lsn > sealed.first_lsn)
+    }
+
+    /// Sequence of the segment that has this entry.
+    pub fn sequence_of(&self, lsn: Lsn) -> u64 {
+        let active = self.active.as_ref().map_or(0, |active| active.sequence);
+        self.sealed_with(lsn).map_or(active, |sealed| sealed.sequence)
+    }
+
+    /// Indexes of the sealed segments with these sequences.
+    pub fn indexes_of(&self, sequences: &RangeInclusive<u64>) -> Range<usize> {
+        self.sealed.partition_point(|sealed| sealed.last_sequence() < *sequences.start())
+            ..self.sealed.partition_point(|sealed| sealed.sequence <= *sequences.end())
+    }
+
+    /// A partition's data in sealed segments, from the first one in which some may be alive.
+    pub fn parts_from<'a>(
+        &'a self,
+        partition: &Partition,
+    ) -> impl Iterator<Item = (&'a SealedSegment, &'a Part)> + use<'a> {
+        let (id, indexes) =
+            (partition.id, self.indexes_of(&(partition.expiry.first_sequence..=u64::MAX)));
+        self.sealed.range(indexes).filter_map(move |sealed| Some((sealed, sealed.find(id)?)))
+    }
+
+    /// Counts expired bytes again where a log start has moved, or a segment was sealed.
+    pub fn count_expired(&mut self, partitions: &mut Partitions) {
+        let end = self.sealed.back().map_or(0, |last| last.last_sequence() + 1);
+        let has_grown = std::mem::replace(&mut self.counted_end, end) != end;
+        for partition in &mut partitions.list {
+            if partition.bytes == 0 {
+                partition.expiry.first_sequence = end;
+            } else if has_grown || partition.expiry.counted_end != partition.expired_end() {
+                partition.expiry.counted_end = partition.expired_end();
+                let mut rest = self
+                    .sealed
+                    .range_mut(self.indexes_of(&(partition.expiry.first_sequence..=u64::MAX)));
+                let live = rest.find_map(|sealed| {
+                    (!sealed.count_expired(partition)).then_some(sealed.sequence)
+                });
+                partition.expiry.first_sequence = live.unwrap_or(end);
+            }
+        }
+    }
+
+    pub fn new_nonce(&mut self) -> u64 {
+        self.random.next_u64()
+    }
+
+    /// LSN of the oldest entry on disk.
+    pub fn first_lsn(&self) -> Lsn {
+        self.sealed_with_entries()
+            .next()
+            .map(|oldest| oldest.first_lsn)
+            .or(self.active_first_lsn())
+            .unwrap_or_default()
+    }
+
+    /// First LSN of the active segment.
+    pub fn active_first_lsn(&self) -> Option<Lsn> {
+        self.active.as_ref().map(|active| active.first_lsn)
+    }
+
+    /// Begins to prepare the segment after the active one: twice its size, up to the configured maximum. Sizes grow only
+    /// while segments fill up. They shrink again if compaction seals them early.
+    pub fn begin_preparation(&mut self, sizes: &SegmentSizes<'_>) {
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
+        let needed =
+            self.sealed.back().map_or(u64::MAX, |sealed| 2 * blocks(sealed.written_bytes()));
+        let previous = self.active.as_ref().map(|active| active.file_bytes.min(needed));
+        let least = sizes.min();
+
+        // Small batches of many partitions fill the index first. The rest of a larger file would stay empty.
+        let dense = self.sealed.back().filter(|sealed| sealed.point_count() >= POINTS_TARGET / 8);
+        let indexable = dense.map_or(u64::MAX, |sealed| {
+            blocks(sealed.written_bytes() * POINTS_TARGET / sealed.point_count())
+        });
+        let wanted = sizes.config.next_segment_bytes(previous).min(indexable).max(least);
+        self.preparer.begin(sequence, wanted, least);
+    }
+
+    /// Gives the next order of the preparation, if one is due.
+    pub fn advance_preparer(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_>,
+        tail: &Tail,
+        replica: &ReplicaState,
+    ) {
+        let is_start = self.active.is_none();
+        let is_replicated = common.config.replicated;
+        let header = HeaderFields {
+            nonce: self.random.next_u64(),
+            // The first segment after a start says from which LSN on all older segments are void.
+            supersedes: is_start.then_some(tail.next_lsn),
+            is_from_snapshot: is_start && self.is_from_snapshot,
+            durable_end: tail.durable_end,
+            epoch: if is_replicated { replica.accepted } else { tail.epoch },
+            unreplaced: replica.unreplaced,
+        };
+
+        let mut around = PrepareContext {
+            config: &common.config,
+            counters: &mut common.counters,
+            now: io.now.monotonic,
+            header,
+            is_start,
+        };
+        let owner = common.config.owner;
+        let ops = &mut *io.ops;
+        let order = self.preparer.advance(&mut around, io.memory, || ops.next_file(owner));
+        if let Some(order) = order {
+            common.order(io, Purpose::Prepare, order);
+        }
+    }
+
+    /// Seals the active segment, if there is one.
+    pub fn seal_active(&mut self, partitions: &Partitions, tail: &Tail) {
+        if let Some(active) = self.active.take() {
+            let (sealed, spare_points) = active.seal(partitions, &tail.epochs, tail.next_lsn);
+            self.sealed.push_back(sealed);
+            self.may_lack_footers = true;
+            self.spare_points = spare_points;
+        }
+    }
+
+    /// Makes a prepared segment the active one.
+    pub fn activate(&mut self, prepared: Prepared, first_lsn: Lsn) {
+        let Prepared { sequence, file, file_bytes, nonce, is_reserved, .. } = prepared;
+        let mut active = ActiveSegment::new(sequence, file, file_bytes, nonce, first_lsn);
+        active.is_reserved = is_reserved;
+        if !is_reserved {
+            self.reserved_bytes = 0;
+        }
+        self.active = Some(active.reuse_lists(std::mem::take(&mut self.spare_points)));
+        self.needs_roll = false;
+    }
+
+    /// Forgets all segments, whose files the log closes.
+    pub fn abandon(&mut self) {
+        self.sealed.clear();
+        self.active = None;
+        self.preparer.abandon();
+    }
+}
+
+/// Sizes of segments. They depend on what the log has to write by itself: a checkpoint of all partitions, producers and
+/// epochs, some log starts, and a footer.
+pub struct SegmentSizes<'a> {
+    pub config: &'a LogConfig,
+    partitions: usize,
+    producers: usize,
+    epochs: usize,
+    upkeep_bytes: usize,
+}
+
+/// Bytes for some epoch starts and log starts, each in a commit of its own. On a full disk, each start takes a segment
+/// of this size until some data expires.
+const OWN_BYTES: usize = 16 << 10;
+
+impl<'a> SegmentSizes<'a> {
+    pub fn new(
+        config: &'a LogConfig,
+        partitions: &Partitions,
+        producers: &Producers,
+        tail: &Tail,
+    ) -> Self {
+        let owner_bytes = producers.owner_bytes();
+        let (partitions, producers) = (partitions.live_count(), producers.len());
+        Self {
+            config,
+            partitions,
+            producers,
+            epochs: tail.epochs.len(),
+            upkeep_bytes: tail.upkeep.list_bytes() + tail.transactions.image_bytes() + owner_bytes,
+        }
+    }
+
+    /// Smallest size of a regular segment: for the largest regular body, and the log's own entries.
+    pub fn min(&self) -> u64 {
+        let body = entry_bytes(self.config.regular_body_bytes());
+        self.with_entry(body).max(self.config.next_segment_bytes(None))
+    }
+
+    /// Size of a segment in reserved disk space, for one entry of `bytes` and the log's own entries.
+    pub fn reserved(&self, bytes: usize) -> u64 {
+        let own = self.with_entry(OWN_BYTES).min(self.min());
+        own.max(self.with_entry(bytes))
+    }
+
+    /// Upper bound of a checkpoint's body, with room for some more partitions and epochs.
+    pub fn checkpoint_bytes(&self) -> usize {
+        checkpoint::bytes_bound(self.partitions + 16, self.producers, self.epochs + 16)
+            + self.upkeep_bytes
+    }
+
+    /// Size of a segment for one entry of `bytes` and the log's own entries.
+    pub fn with_entry(&self, bytes: usize) -> u64 {
+        let (epochs, checkpoint) = (self.epochs + 16, self.checkpoint_bytes());
+        // The checkpoint may share its commit or fill one. An epoch start follows it.
+        let first = COMMIT_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
+        let log_start = COMMIT_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);
+        let footer = footer::bytes_bound(3, 6, self.partitions as u64 + 16, epochs as u64);
+        COMMITS_START
+            + blocks(first as u64)
+            + blocks((COMMIT_HEADER_BYTES + bytes) as u64)
+            + 4 * blocks(log_start as u64)
+            + blocks(footer)
+    }
+}

@@ -1,0 +1,278 @@
+//! The open commit: a slot of memory into which entries are copied back to back, behind room for the commit header.
+//! Direct I/O writes whole blocks, and a block with durable bytes is never written again. So each commit is padded to
+//! the end of its last block. This module knows nothing of files.
+
+use corelog_base::invariant;
+use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
+use corelog_base::io::time::Monotonic;
+use corelog_base::limits::{BLOCK_BYTES, COMMIT_BYTES_TARGET};
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::batch::set_append_time;
+use corelog_protocol::checksum::{Crc, crc32c};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, GAP_LSNS_MAX};
+use corelog_protocol::ids::Lsn;
+
+use super::cache::PartitionEnd;
+use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use crate::step::Body;
+
+/// New bytes at which the leader writes a commit instead of offering it. An offer costs a copy for each follower.
+const OFFER_BYTES_MAX: usize = 64 << 10;
+
+/// A commit that still takes entries.
+#[derive(Debug)]
+pub struct OpenCommit {
+    pub slot: Slot,
+    pub capacity: usize,
+    /// Bytes of the header and all entries so far.
+    pub len: usize,
+    pub number: u64,
+    /// Position in the segment file.
+    pub position: u64,
+    pub first_lsn: Lsn,
+    pub entry_count: u32,
+    /// LSNs that the entries take.
+    lsn_count: u32,
+    /// Deadline of the write while no client waits for any entry. `None`: write as soon as possible.
+    pub linger_until: Option<Monotonic>,
+    /// The disk has a queue, so a small commit stays open until then, although a client may wait for it.
+    pub held_until: Option<Monotonic>,
+    /// CRC32C over the header CRCs of all entries, in order.
+    digest: Crc,
+    /// One per batch.
+    pub partition_ends: Vec<PartitionEnd>,
+    offer: Offer,
+}
+
+/// The entries of an open commit that followers may get before it is written.
+#[derive(Debug)]
+struct Offer {
+    /// LSN and position in the slot at which the offer ends.
+    end: (Lsn, usize),
+    /// The end before the last extension. A follower that keeps up continues there.
+    previous_end: (Lsn, usize),
+    /// A client waits for the followers to have an entry beyond the end.
+    is_due: bool,
+}
+
+impl OpenCommit {
+    pub fn open(
+        memory: &mut dyn Memory,
+        number: u64,
+        position: u64,
+        first_lsn: Lsn,
+        bytes_expected: usize,
+        partition_ends: Vec<PartitionEnd>,
+    ) -> Self {
+        let slot = memory.allocate(bytes_expected);
+        let start = (first_lsn, COMMIT_HEADER_BYTES);
+        Self {
+            slot,
+            capacity: memory.capacity(slot),
+            len: COMMIT_HEADER_BYTES,
+            number,
+            position,
+            first_lsn,
+            entry_count: 0,
+            lsn_count: 0,
+            linger_until: None,
+            held_until: None,
+            digest: Crc::new(),
+            partition_ends,
+            offer: Offer { end: start, previous_end: start, is_due: false },
+        }
+    }
+
+    /// True if an entry of this size still fits the target size. An entry that is larger than the target has a commit
+    /// of its own.
+    pub fn has_room_for(&self, entry_bytes: usize) -> bool {
+        let has_lsns_left = u64::from(self.lsn_count) + GAP_LSNS_MAX <= u64::from(u32::MAX);
+        self.entry_count == 0 || self.len + entry_bytes <= COMMIT_BYTES_TARGET && has_lsns_left
+    }
+
+    /// Makes room for an entry in the slot. Returns true if earlier entries had to be copied to a larger slot.
+    pub fn make_room(&mut self, memory: &mut dyn Memory, entry_bytes: usize) -> bool {
+        let need = (self.len + entry_bytes).next_multiple_of(BLOCK_BYTES);
+        if need <= self.capacity {
+            return false;
+        }
+        // Four times the size, so that a burst is copied a few times at most. Not beyond the target.
+        let generous = slot_bytes(self.capacity * 4).min(COMMIT_BYTES_TARGET);
+        let larger = memory.allocate(need.max(generous));
+        let (source, target) = memory.pair(self.slot, larger);
+        target[..self.len].copy_from_slice(&source[..self.len]);
+        memory.release(self.slot);
+        self.slot = larger;
+        self.capacity = memory.capacity(larger);
+        self.entry_count > 0
+    }
+
+    /// Copies the body behind room for its header, and returns the body's CRC. `None` if the body does not match its
+    /// CRC: then nothing has changed. Call `make_room` before and `push` after.
+    pub fn copy_body(
+        &mut self,
+        memory: &mut dyn Memory,
+        body: Body<'_>,
+        crc_checked: bool,
+    ) -> Option<u32> {
+        let start = self.len + ENTRY_HEADER_BYTES;
+        let (target, len) = match body {
+            Body::Piece(piece) | Body::Stamped(piece) => {
+                let (source, target) = memory.pair(piece.slot, self.slot);
+                let source = &source[piece.range()];
+                let target = &mut target[start..];
+                target[..source.len()].copy_from_slice(source);
+                (target, source.len())
+            }
+            Body::Bytes(source) => {
+                let target = &mut memory.bytes_mut(self.slot)[start..];
+                target[..source.len()].copy_from_slice(source);
+                (target, source.len())
+            }
+        };
+
+        // A body begins with the CRC of its other bytes.
+        let crc = u32::from_be_bytes(*target[..len].first_chunk()?);
+        if !crc_checked
+            && crc != crc32c(&target[4..len])
+            && !is_planted(Bug::BodyChecksumNotChecked)
+        {
+            return None;
+        }
+
+        // The slot is reused memory, and its old bytes must not reach the disk as padding.
+        target[len..len.next_multiple_of(8)].fill(0);
+        Some(crc)
+    }
+
+    /// Writes the append time into the batch of `len` bytes that was just copied. Returns its new CRC.
+    #[inline(never)]
+    pub fn stamp_body(&mut self, memory: &mut dyn Memory, len: usize, append_time: i64) -> u32 {
+        let batch = &mut memory.bytes_mut(self.slot)[self.len + ENTRY_HEADER_BYTES..][..len];
+        set_append_time(batch, append_time);
+        u32::from_be_bytes([batch[0], batch[1], batch[2], batch[3]])
+    }
+
+    /// Adds the header of the entry whose body was just copied. Returns where the entry starts in the slot.
+    pub fn push(&mut self, memory: &mut dyn Memory, header: &EntryHeader) -> usize {
+        invariant!(self.len + header.entry_bytes() <= self.capacity, "`make_room` comes first");
+        let start = self.len;
+        let bytes = header.encode();
+        memory.bytes_mut(self.slot)[start..start + ENTRY_HEADER_BYTES].copy_from_slice(&bytes);
+        self.digest.update(&bytes[4..8]);
+        self.len += header.entry_bytes();
+        self.entry_count += 1;
+        self.lsn_count += (header.next_lsn().0 - header.lsn.0) as u32;
+        start
+    }
+
+    /// The body of the entry that [`Self::push`] has put at `start`.
+    #[inline]
+    pub fn body<'m>(&self, memory: &'m dyn Memory, header: &EntryHeader, start: usize) -> &'m [u8] {
+        &memory.bytes(self.slot)[start + ENTRY_HEADER_BYTES..][..header.body_len as usize]
+    }
+
+    /// Called after `push`. `awaited`: a client waits for the entry, so the commit must not linger. Otherwise a new
+    /// commit lingers until the given time.
+    pub fn set_linger(&mut self, awaited: bool, patient_until: Monotonic) {
+        if awaited {
+            self.linger_until = None;
+        } else if self.entry_count == 1 {
+            self.linger_until = Some(patient_until);
+        }
+    }
+
+    /// A client waits for the followers to have the last entry. A large commit is written soon, and then sent without a copy.
+    pub fn request_offer(&mut self) {
+        match self.len - self.offer.end.1 < OFFER_BYTES_MAX {
+            true => self.offer.is_due = true,
+            false => (self.offer.is_due, self.linger_until) = (false, None),
+        }
+    }
+
+    pub fn is_offer_due(&self) -> bool {
+        self.offer.is_due
+    }
+
+    /// Offers all entries so far to the followers, if a client waits for that.
+    pub fn extend_offer(&mut self) {
+        if self.offer.is_due {
+            let end = (self.end_lsn(), self.len);
+            self.offer = Offer { end, previous_end: self.offer.end, is_due: false };
+        }
+    }
+
+    pub fn offered_end(&self) -> Lsn {
+        self.offer.end.0
+    }
+
+    /// Returns offered entries that include all those from this LSN on.
+    pub fn offered_from(&self, from: Lsn) -> Piece {
+        let (lsn, position) = self.offer.previous_end;
+        let start = if from >= lsn { position } else { COMMIT_HEADER_BYTES };
+        Piece::new(self.slot, start, self.offer.end.1 - start)
+    }
+
+    /// LSN behind the last entry.
+    pub fn end_lsn(&self) -> Lsn {
+        Lsn(self.first_lsn.0 + u64::from(self.lsn_count))
+    }
+
+    /// Size on disk, in whole blocks.
+    pub fn disk_bytes(&self) -> usize {
+        self.len.next_multiple_of(BLOCK_BYTES)
+    }
+
+    /// Writes the header and zeroes the padding.
+    pub fn finish(&self, memory: &mut dyn Memory, nonce: u64, number: u64, durable_end: Lsn) {
+        assert!(self.entry_count > 0, "an empty commit says nothing");
+        let header = CommitHeader {
+            nonce,
+            number,
+            position: self.position,
+            length: u32::try_from(self.len).expect("a commit fits a slot"),
+            entry_count: self.entry_count,
+            lsn_count: self.lsn_count,
+            first_lsn: self.first_lsn,
+            durable_end,
+            entries_digest: self.digest.value(),
+        };
+        let end = self.disk_bytes();
+        let bytes = memory.bytes_mut(self.slot);
+        bytes[..COMMIT_HEADER_BYTES].copy_from_slice(&header.encode());
+        if !is_planted(Bug::PaddingNotZeroed) {
+            bytes[self.len..end].fill(0);
+        }
+    }
+}
+
+/// Predicts the size of the next commit, so that a small commit does not pin a large slot.
+#[derive(Debug)]
+pub struct SizeForecast {
+    /// Size to expect. Rises at once, falls slowly.
+    bytes: usize,
+    /// Moving average over about 16 commits, in bytes.
+    average: usize,
+}
+
+impl SizeForecast {
+    pub fn new() -> Self {
+        Self { bytes: 4 * BLOCK_BYTES, average: 0 }
+    }
+
+    pub fn observe(&mut self, commit_bytes: usize) {
+        // A slot that is too large costs memory, one that is too small costs a copy.
+        let lower = self.bytes - self.bytes / 8;
+        self.bytes = commit_bytes.max(lower);
+        self.average = (self.average * 15 + commit_bytes) / 16;
+    }
+
+    /// Bytes to allocate for the next commit.
+    pub fn slot_bytes(&self) -> usize {
+        slot_bytes(self.bytes).min(COMMIT_BYTES_TARGET)
+    }
+
+    pub fn average(&self) -> usize {
+        self.average
+    }
+}
