@@ -51,7 +51,9 @@ mod tier;
 mod wiring;
 mod write;
 
+use clean::Cleaner;
 pub use clean::erase::ErasureState;
+use compact::Compactor;
 use corelog_base::account::Account;
 use corelog_base::io::disk::{DiskDone, DiskOrder, OpId};
 use corelog_base::io::random::Random;
@@ -61,11 +63,12 @@ use corelog_protocol::entry::{EntryHeader, EntryKind, LOCAL_PARTITION};
 use corelog_protocol::ids::{Epoch, Lsn, PartitionId};
 use corelog_protocol::produce::PreviousSequence;
 pub use format::transactions::{LaneTransaction, TransactionEntry, TransactionNumber};
-use read::Reads;
-pub use read::{ColdFetch, ColdPartition, Prefetch, TimestampFilter};
+use read::{BucketReads, Reads};
+pub use read::{ColdFetch, ColdPartition, Prefetch, ReadFailure, TimestampFilter};
 pub use recover::walk::{Item, WalkedCommit, Walker};
 use recover::{Recovered, Recovery, RecoveryContext};
 use repair::damage::{Damage, GapState};
+use retention::Retainer;
 use state::partitions::Partitions;
 use state::producers::Producers;
 pub use state::producers::{DedupResult, KnownBatch, ProducerCounts, ProducerInfo};
@@ -78,15 +81,16 @@ pub use step::{
     LostFile, NO_PARTITION, NewEntry, OpIds, PartitionBounds, PartitionBytes, Read, ReadId,
     RecoveryReport, Replayed, Retention, Thinning,
 };
-use step::{Common, Purpose};
+use step::{Common, Lifecycle, Phase, Purpose};
 pub use store::disk_copy::CopyState;
 use store::disk_copy::DiskCopy;
 use store::manifest::ManifestFile;
+use store::segment::SealedSegment;
 use store::segments::Segments;
 use tier::Tier;
 pub use tier::{
-    BucketAccess, CutProgress, LaneRestore, ReadFailure, RestoreTarget, RestoredFile, TierStatus,
-    Tiering, UploadFailure,
+    BucketAccess, CutProgress, LaneRestore, RestoreTarget, RestoredFile, TierStatus, Tiering,
+    UploadFailure,
 };
 use wiring::replica::ReplicaState;
 use wiring::upkeep::Upkeep;
@@ -94,28 +98,10 @@ use write::last_segment::LastSegment;
 use write::refused::RefusedAppends;
 use write::writer::Writer;
 
-/// Lifecycle of the log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
-    New,
-    /// Recovers, then prepares the first segment of this start.
-    Starting,
-    /// Replicated lanes only: recovered and readable. Nothing is written until [`Log::resume`].
-    Dormant,
-    /// Replicated lanes only: prepares the first segment of this start.
-    Resuming,
-    Running,
-    /// Takes no more entries, and makes the appended ones durable.
-    Stopping,
-    /// Waits until its files are closed.
-    Closing,
-    Stopped,
-}
-
 /// The log of one lane on one broker. The module's documentation is the overview.
 pub struct Log {
     common: Common,
-    state: State,
+    lifecycle: Lifecycle,
     last_segment: LastSegment,
     tail: Tail,
     writer: Writer,
@@ -125,7 +111,11 @@ pub struct Log {
     producers: Producers,
     replica: ReplicaState,
     reads: Reads,
+    bucket_reads: BucketReads,
     damage: Damage,
+    retention: Retainer,
+    compactor: Compactor,
+    cleaner: Cleaner,
     upkeep: Upkeep,
     tier: Tier,
     manifest: ManifestFile,
@@ -135,9 +125,6 @@ pub struct Log {
     lost_file: Option<LostFile>,
     /// The recovery in progress, or the one that has failed.
     recovery: Option<Box<Recovery>>,
-    is_recovered: bool,
-    /// Result of the recovery, until [`LogEvent::Recovered`] is sent.
-    report: Option<RecoveryReport>,
 }
 
 impl Log {
@@ -145,26 +132,28 @@ impl Log {
         config.check();
         let producers = Producers::new(config.producers_max, config.producer_idle_ms_max);
         Self {
-            common: Common::new(config),
-            state: State::New,
+            common: Common::new(config, random),
+            lifecycle: Lifecycle::default(),
             last_segment: LastSegment::NotWanted,
             tail: Tail::new(),
             writer: Writer::new(),
-            segments: Segments::new(random),
+            segments: Segments::new(),
             refused: RefusedAppends::default(),
             partitions: Partitions::default(),
             producers,
             replica: ReplicaState::default(),
             reads: Reads::default(),
+            bucket_reads: BucketReads::default(),
             damage: Damage::default(),
+            retention: Retainer::default(),
+            compactor: Compactor::default(),
+            cleaner: Cleaner::default(),
             upkeep: Upkeep::default(),
             tier: Tier::default(),
             manifest: ManifestFile::new(),
             copy: None,
             lost_file: None,
             recovery: None,
-            is_recovered: false,
-            report: None,
         }
     }
 
@@ -180,15 +169,14 @@ impl Log {
         resume: Option<Resume>,
         snapshot: Option<Box<LaneSnapshot>>,
     ) {
-        assert_eq!(self.state, State::New);
-        self.state = State::Starting;
+        self.lifecycle.become_starting();
         self.recovery = Some(Box::new(Recovery::new(&self.common.config, resume, snapshot)));
         self.manifest.load(&mut self.common, io);
     }
 
     fn on_manifest_order_done(&mut self, io: &mut Io<'_>, done: &DiskDone) {
         let is_loaded = self.manifest.on_done(&mut self.common, io, done);
-        if self.is_closing() || self.common.failure.is_some() {
+        if self.lifecycle.is_closing() || self.common.failure.is_some() {
             return;
         }
         match &mut self.recovery {
@@ -203,7 +191,7 @@ impl Log {
     }
 
     fn on_recovery_order_done(&mut self, io: &mut Io<'_>, done: DiskDone) {
-        if self.is_closing() || self.common.failure.is_some() {
+        if self.lifecycle.is_closing() || self.common.failure.is_some() {
             return;
         }
         let Some(recovery) = &mut self.recovery else { return };
@@ -231,7 +219,6 @@ impl Log {
     /// Takes over the result of recovery. A replicated log may now wait for its role; any other prepares its first
     /// segment.
     fn on_recovered(&mut self, now: Monotonic, recovered: Recovered) {
-        self.is_recovered = true;
         self.partitions.count_gone();
         self.producers = recovered.producers;
         self.tail = Tail {
@@ -245,16 +232,17 @@ impl Log {
             ..Tail::new()
         };
 
-        self.segments.sealed = recovered.sealed.into();
-        self.segments.may_lack_footers = true;
-        self.segments.next_sequence = recovered.next_sequence;
-        self.segments.is_from_snapshot = recovered.is_from_snapshot;
+        self.segments.on_recovered(
+            recovered.sealed,
+            recovered.next_sequence,
+            recovered.is_from_snapshot,
+        );
         self.replica.accepted = recovered.accepted;
         self.replica.unreplaced = recovered.unreplaced;
         self.damage.gap = recovered.gap.map_or(GapState::None, GapState::Missing);
 
         let is_intact = recovered.report.entries_corrupt == 0 && !recovered.report.has_lost_files;
-        self.report = Some(recovered.report);
+        self.lifecycle.on_recovered(recovered.report);
         self.upkeep.on_recovered(&self.common.config, now);
         self.on_tier_recovered();
         if self.common.config.replicated {
@@ -266,15 +254,6 @@ impl Log {
                 self.manifest.on_recovered_intact(&self.common.config, now, recovered.next_lsn);
             }
             self.begin_preparation();
-        }
-    }
-
-    /// Sends [`LogEvent::Recovered`], once. `writable` is false if the disk is too full to begin a segment soon.
-    fn announce_recovered(&mut self, writable: bool) {
-        if let Some(mut report) = self.report.take() {
-            report.writable = writable;
-            self.state = State::Running;
-            self.common.events.push_back(LogEvent::Recovered(report));
         }
     }
 
@@ -308,27 +287,27 @@ impl Log {
             Purpose::Prepare => self.on_preparation_done(io.now.monotonic, &done),
             Purpose::Footer => self.segments.on_footer_done(common, io, &done),
             Purpose::Retention => {
-                self.upkeep.retention.on_footer_read(io.memory, &self.segments, &done);
+                self.retention.on_footer_read(io.memory, &self.segments, &done);
                 self.upkeep.tick_before(io.now.monotonic);
             }
-            Purpose::Space => self.upkeep.cleaner.on_space(common),
+            Purpose::Space => self.cleaner.on_space(common),
             Purpose::Rewrite => {
                 if let Some(Err(failure)) =
-                    self.upkeep.cleaner.rewrite.as_mut().map(|rewrite| rewrite.on_done(&done))
+                    self.cleaner.rewrite.as_mut().map(|rewrite| rewrite.on_done(&done))
                 {
                     common.fail(failure);
                 }
             }
             Purpose::Removal => {
-                let reusable = self.upkeep.cleaner.removals.on_done(common, io, &done);
-                let surplus = match self.upkeep.cleaner.erasure {
+                let reusable = self.cleaner.removals.on_done(common, io, &done);
+                let surplus = match self.cleaner.erasure {
                     Some(_) => reusable,
                     None => reusable.and_then(|file| self.segments.preparer.offer_spare(file)),
                 };
                 if let Some(surplus) = surplus {
                     common.discard_spare(io, surplus);
                 }
-                if self.upkeep.cleaner.is_idle() {
+                if self.cleaner.is_idle() {
                     self.segments.preparer.on_space_freed();
                     self.upkeep.tick_before(io.now.monotonic);
                 }
@@ -355,13 +334,14 @@ impl Log {
 
     fn on_preparation_done(&mut self, now: Monotonic, done: &DiskDone) {
         let Common { config, counters, .. } = &mut self.common;
-        let Segments { preparer, active, .. } = &mut self.segments;
-        if let Err(failure) = preparer.on_done(config, counters, now, active.is_none(), done) {
+        let is_start = self.segments.active().is_none();
+        if let Err(failure) = self.segments.preparer.on_done(config, counters, now, is_start, done)
+        {
             self.common.fail(failure);
         }
         // A replicated log waits for space instead: its replica acknowledges and votes only when the log is open.
         if self.segments.preparer.is_full() && !self.common.config.replicated {
-            self.announce_recovered(false);
+            self.lifecycle.announce_recovered(&mut self.common, false);
         }
     }
 
@@ -371,7 +351,7 @@ impl Log {
             (&mut self.tail, &mut self.segments, &mut self.partitions);
         self.writer.advance_durable(&mut self.common, io, tail, segments, partitions);
         self.manifest.on_progress(&self.common.config, io.now.monotonic);
-        if matches!(self.state, State::Starting | State::Resuming) {
+        if self.lifecycle.is_opening() {
             self.complete_start();
         }
         if self.replica.unreplaced.is_some_and(|bound| bound.end <= self.tail.durable_end) {
@@ -388,7 +368,7 @@ impl Log {
         if self.common.config.replicated {
             self.complete_resume();
         } else if self.replica.epoch_started && self.tail.durable_end == self.tail.next_lsn {
-            self.announce_recovered(true);
+            self.lifecycle.announce_recovered(&mut self.common, true);
         }
     }
 
@@ -439,7 +419,7 @@ impl Log {
 
     /// When `on_wake` is due. Any call of another method may change it.
     pub fn next_deadline(&self) -> Option<Monotonic> {
-        let is_active = matches!(self.state, State::Starting | State::Resuming | State::Running);
+        let is_active = self.lifecycle.is_opening() || self.lifecycle.is_running();
         if self.common.failure.is_some() {
             return None;
         }
@@ -448,19 +428,20 @@ impl Log {
             return self.manifest.deadline().filter(is_due);
         }
         let scrub = self.damage.scrub.deadline(&self.common, &self.segments);
-        let has_data = !self.segments.sealed.is_empty()
+        let has_data = !self.segments.sealed().is_empty()
             || self.common.config.bucket.is_some()
-            || self.segments.active.as_ref().is_some_and(|active| active.has_batches());
-        let is_kept_up = self.state == State::Running || !self.common.config.replicated;
+            || self.segments.active().is_some_and(|active| active.has_batches());
+        let is_kept_up = self.lifecycle.is_running() || !self.common.config.replicated;
         let deadlines = [
             self.writer.padding_due,
             self.manifest.deadline(),
             self.writer.open.as_ref().and_then(|commit| commit.linger_until),
             self.writer.open.as_ref().and_then(|commit| commit.held_until),
             self.segments.preparer.backoff_until(),
-            (has_data && is_kept_up).then(|| self.upkeep.deadline()),
-            scrub.filter(|_| self.state == State::Running),
+            (has_data && is_kept_up).then(|| self.upkeep_deadline()),
+            scrub.filter(|_| self.lifecycle.is_running()),
             self.tier.deadline(),
+            self.bucket_reads.deadline(),
         ];
         // Each step asks each lane. `flatten` and `min` would take three times the instructions.
         let earliest = deadlines
@@ -471,11 +452,11 @@ impl Log {
 
     /// Starts all work that has become possible. Called after every event.
     fn advance(&mut self, io: &mut Io<'_>) {
-        if self.common.failure.is_none() && self.is_recovered {
+        if self.common.failure.is_none() && self.lifecycle.is_recovered() {
             self.writer.advance_linger(io.now.monotonic);
             self.writer.order_flushes(&mut self.common, io);
             self.advance_start(io);
-            if !self.is_closing() {
+            if !self.lifecycle.is_closing() {
                 self.advance_segments(io);
                 self.advance_manifest(io);
             }
@@ -486,7 +467,7 @@ impl Log {
         }
         if self.refused.take_retry(&self.common, &self.segments, self.is_writer_ready()) {
             self.common.events.push_back(LogEvent::Room);
-            if self.upkeep.retention.has_wanted() {
+            if self.retention.has_wanted() {
                 self.upkeep.tick_before(io.now.monotonic);
             }
         }
@@ -503,17 +484,16 @@ impl Log {
         // writes no footer before the first segment of this start lists those entries in its header.
         if self.common.config.replicated {
             self.advance_repair(io);
-            if self.state != State::Running {
+            if !self.lifecycle.is_running() {
                 return;
             }
         }
-        let (durable_end, pipeline) = (self.tail.durable_end, &self.writer.pipeline);
-        self.segments.advance_footer(&mut self.common, io, durable_end, pipeline);
+        self.advance_footer(io);
         self.advance_upkeep(io);
         if self.writer.is_padding_due(&self.common, io.now.monotonic) {
             self.write_padding(io);
         }
-        if self.state == State::Running {
+        if self.lifecycle.is_running() {
             self.writer.advance_zero_fill(&mut self.common, io, &self.segments);
             self.advance_scrub(io);
         }
@@ -543,7 +523,7 @@ impl Log {
 
     /// False during recovery, and forever if it failed. The bounds of partitions are not reliable then, and reads fail.
     pub fn is_recovered(&self) -> bool {
-        self.is_recovered
+        self.lifecycle.is_recovered()
     }
 
     /// Bounds of a partition. `None` if it is unknown, deleted, or the log failed before it was recovered.
@@ -554,7 +534,7 @@ impl Log {
     /// As [`Self::partition`], with the partition's index in the list. `at` is the index of an earlier call, and spares
     /// the search if it still fits.
     pub fn partition_at(&self, partition: PartitionId, at: u32) -> Option<(u32, PartitionBounds)> {
-        if !self.is_recovered && self.common.failure.is_some() {
+        if !self.lifecycle.is_recovered() && self.common.failure.is_some() {
             return None;
         }
         let at = self.partitions.find_at(partition, at)?;
@@ -597,7 +577,7 @@ impl Log {
     /// The shard no longer needs to replay entries below this LSN: a durable checkpoint replaces them. Until the first
     /// call, retention keeps all entries that the shard replays.
     pub fn set_needed_from(&mut self, lsn: Lsn) {
-        self.upkeep.cleaner.needed_from = self.upkeep.cleaner.needed_from.max(lsn);
+        self.cleaner.needed_from = self.cleaner.needed_from.max(lsn);
     }
 
     /// Another log in the same data directory has failed, so this one takes no more writes either.
@@ -666,20 +646,14 @@ impl Log {
 
     /// Takes no more entries, makes the appended ones durable and closes the files. [`LogEvent::Stopped`] follows.
     pub fn stop(&mut self, io: &mut Io<'_>) {
-        if !self.is_closing() {
-            self.state = State::Stopping;
-        }
+        self.lifecycle.become_stopping();
         self.advance(io);
     }
 
-    fn is_closing(&self) -> bool {
-        matches!(self.state, State::Stopping | State::Closing | State::Stopped)
-    }
-
     fn advance_stop(&mut self, io: &mut Io<'_>) {
-        if self.state == State::Stopping {
-            let can_write = self.common.failure.is_none() && self.is_recovered;
-            if can_write && self.segments.active.is_some() && !self.write_rest(io) {
+        if self.lifecycle.phase() == Phase::Stopping {
+            let can_write = self.common.failure.is_none() && self.lifecycle.is_recovered();
+            if can_write && self.segments.active().is_some() && !self.write_rest(io) {
                 return;
             }
             if can_write {
@@ -689,12 +663,11 @@ impl Log {
             if self.common.has_orders() || !self.finish_copy(io) {
                 return;
             }
-            self.state = State::Closing;
+            self.lifecycle.become_closing();
             self.close_files(io);
         }
-        if self.state == State::Closing && !self.common.has_orders() {
-            self.state = State::Stopped;
-            self.common.events.push_back(LogEvent::Stopped);
+        if self.lifecycle.phase() == Phase::Closing && !self.common.has_orders() {
+            self.lifecycle.become_stopped(&mut self.common);
         }
     }
 
@@ -723,9 +696,17 @@ impl Log {
             recovery.abandon(io.memory);
         }
         self.segments.abandon();
-        self.upkeep.cleaner.abandon(io.memory);
+        self.cleaner.abandon(io.memory);
 
         self.common.close_all_files(io);
+    }
+
+    fn advance_footer(&mut self, io: &mut Io<'_>) {
+        let is_durable = |sealed: &SealedSegment| {
+            sealed.end_lsn <= self.tail.durable_end
+                && !self.writer.pipeline.is_in_flight(sealed.file)
+        };
+        self.segments.advance_footer(&mut self.common, io, is_durable);
     }
 }
 

@@ -67,16 +67,18 @@ impl Erasure {
 impl Log {
     /// Begins, goes on with, or ends (`None`) an erasure. The deleted partitions must be known to the log by then.
     pub fn set_erasure(&mut self, io: &mut Io<'_>, number: Option<u64>, bytes_per_second: u64) {
-        let erasure = &mut self.upkeep.cleaner.erasure;
+        let erasure = &mut self.cleaner.erasure;
         match (number, erasure.as_mut()) {
             (None, _) => *erasure = None,
             (Some(number), Some(running)) if running.number == number => {
                 running.bytes_per_second = bytes_per_second
             }
-            (Some(number), running) if self.is_recovered && self.common.failure.is_none() => {
+            (Some(number), running)
+                if self.lifecycle.is_recovered() && self.common.failure.is_none() =>
+            {
                 // No file has been reused since a running erasure began.
                 let fresh_from =
-                    running.map_or(self.segments.next_sequence, |erasure| erasure.fresh_from);
+                    running.map_or(self.segments.next_sequence(), |erasure| erasure.fresh_from);
                 let (start_lsn, resume_at) = (self.tail.next_lsn, io.now.monotonic);
                 *erasure =
                     Some(Erasure { number, fresh_from, start_lsn, bytes_per_second, resume_at });
@@ -90,15 +92,15 @@ impl Log {
 
     /// `None` without an erasure, and if the log has failed.
     pub fn erasure_state(&self) -> Option<ErasureState> {
-        let cleaner = &self.upkeep.cleaner;
+        let cleaner = &self.cleaner;
         // A failed log may have left files behind that it no longer knows.
         let erasure = cleaner.erasure.filter(|_| self.common.failure.is_none())?;
         let tainted = self
             .segments
-            .sealed
+            .sealed()
             .iter()
             .filter(|sealed| erasure.is_tainted(sealed, &self.partitions));
-        let active_bytes = match &self.segments.active {
+        let active_bytes = match self.segments.active() {
             Some(active) if self.is_active_tainted() => active.position,
             Some(_) => 0,
             // The first segment of this start is not begun yet, so the cleaner has not run.
@@ -129,7 +131,7 @@ impl Log {
         step: Purpose,
         has_failed: bool,
     ) {
-        if self.upkeep.cleaner.erasure.is_none() {
+        if self.cleaner.erasure.is_none() {
             return;
         }
         if has_failed {
@@ -142,8 +144,7 @@ impl Log {
 
     /// True if an erasure needs the active segment to be sealed.
     pub(crate) fn is_active_tainted(&self) -> bool {
-        let (Some(erasure), Some(active)) = (&self.upkeep.cleaner.erasure, &self.segments.active)
-        else {
+        let (Some(erasure), Some(active)) = (&self.cleaner.erasure, self.segments.active()) else {
             return false;
         };
         let mut deleted = self.partitions.list.iter().filter(|partition| partition.deleted);

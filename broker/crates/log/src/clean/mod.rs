@@ -109,7 +109,7 @@ impl CleanContext<'_, '_> {
 
     /// Takes a segment out of the log.
     fn take_segment(&mut self, at: usize) -> SealedSegment {
-        let sealed = self.segments.sealed.remove(at).expect("the index of a segment");
+        let sealed = self.segments.remove_sealed(at);
         self.manifest.on_segments_changed();
         self.damage.forget_segment(self.io.memory, &sealed);
         self.reads.forget_places(self.io.memory, sealed.sequence);
@@ -140,7 +140,7 @@ impl Cleaner {
     /// True if the segment has to stay as it is, however little of it is alive.
     fn is_pinned(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
         // The active segment's checkpoint must be durable before an older one goes.
-        cx.segments.active.as_ref().is_none_or(|active| active.durable_position == COMMITS_START)
+        cx.segments.active().is_none_or(|active| active.durable_position == COMMITS_START)
             || cx.committed_end < Some(sealed.end_lsn)
             || cx.writer.pipeline.is_in_flight(sealed.file)
             || sealed.replay_end > self.needed_from.0
@@ -155,7 +155,7 @@ impl Cleaner {
 
     /// Drops the segments that recovery has found void or empty. Only then are the sealed ones sorted by sequence and LSN.
     pub fn drop_unused(&mut self, cx: &mut CleanContext<'_, '_>) {
-        while let Some(at) = cx.segments.sealed.iter().position(|sealed| sealed.is_unused) {
+        while let Some(at) = cx.segments.sealed().iter().position(|sealed| sealed.is_unused) {
             self.drop_segment(cx, at);
         }
     }
@@ -173,7 +173,7 @@ impl Cleaner {
             return;
         }
         while self.may_drop_oldest(cx) {
-            cx.tail.epochs.forget_below(cx.segments.sealed[0].end_lsn);
+            cx.tail.epochs.forget_below(cx.segments.sealed()[0].end_lsn);
             self.drop_segment(cx, 0);
         }
         self.watch_space(cx);
@@ -186,7 +186,7 @@ impl Cleaner {
         }
         (self.cleanable_bytes, self.due_at) = (0, cx.io.now.monotonic);
         let candidates: Vec<_> =
-            (0..cx.segments.sealed.len()).map(|at| self.assess(cx, at)).collect();
+            (0..cx.segments.sealed().len()).map(|at| self.assess(cx, at)).collect();
         let run = choose_run(&candidates, cx.common.config.segment_bytes, self.is_space_low);
         let Some(run) = run.filter(|_| !self.is_paused) else { return };
         if let Some(erasure) = &mut self.erasure {
@@ -198,7 +198,7 @@ impl Cleaner {
     }
 
     fn may_drop_oldest(&self, cx: &CleanContext<'_, '_>) -> bool {
-        let sealed = &cx.segments.sealed;
+        let sealed = cx.segments.sealed();
 
         let Some(oldest) = sealed.front() else { return false };
         // The first segment of a replicated log stays until the first one with batches has expired: a log that still has all
@@ -232,7 +232,7 @@ impl Cleaner {
             cx.common.discard_spare(cx.io, spare);
         }
         let has_more = cx.segments.preparer.has_spares()
-            || cx.segments.sealed.len() > usize::from(cx.common.config.bucket.is_none());
+            || cx.segments.sealed().len() > usize::from(cx.common.config.bucket.is_none());
         if cx.common.config.has_topics()
             && (has_more || self.is_space_low)
             && !cx.common.has_order(Purpose::Space)
@@ -250,7 +250,7 @@ impl Cleaner {
 
     /// Decides whether a sealed segment is due for a rewrite.
     fn assess(&mut self, cx: &mut CleanContext<'_, '_>, at: usize) -> Candidate {
-        let sealed = &cx.segments.sealed[at];
+        let sealed = &cx.segments.sealed()[at];
         let now = cx.io.now.monotonic;
         let SealedSegment { first_lsn, end_lsn, file_bytes, .. } = *sealed;
         let superseded = cx.compactor.superseded_in(first_lsn..end_lsn);
@@ -300,8 +300,8 @@ impl Cleaner {
         };
 
         self.cleanable_bytes += if is_worthwhile && is_possible { file_bytes } else { 0 };
-        cx.segments.sealed[at].cleaning = state;
-        let is_adjacent = at > 0 && cx.segments.sealed[at - 1].end_lsn == first_lsn;
+        cx.segments.set_cleaning(at..at + 1, state);
+        let is_adjacent = at > 0 && cx.segments.sealed()[at - 1].end_lsn == first_lsn;
         Candidate { file_bytes, kept_bytes, kept_points, readiness, is_adjacent }
     }
 
@@ -309,7 +309,7 @@ impl Cleaner {
         let is_target = |sealed: &SealedSegment| {
             (sealed.first_lsn..sealed.end_lsn).contains(&lsn) && self.may_rewrite(cx, sealed)
         };
-        if let Some(at) = cx.segments.sealed.iter().position(is_target) {
+        if let Some(at) = cx.segments.sealed().iter().position(is_target) {
             self.rewrite.insert(Box::new(Rewrite::new(cx, at..at + 1))).repair =
                 Some(RepairCounts::default());
         } else if cx.io.now.monotonic >= since + REPAIR_WAIT {
@@ -333,7 +333,7 @@ impl Cleaner {
             };
             rewrite.advance(cx, priority);
 
-            let old = || cx.segments.sealed.range(cx.segments.indexes_of(&rewrite.run.sequences));
+            let old = || cx.segments.sealed().range(cx.segments.indexes_of(&rewrite.run.sequences));
             match rewrite.stage() {
                 Stage::Done => {
                     // The old segments stay while they are in use. New reads are held back, or they could delay the
@@ -363,7 +363,7 @@ impl Cleaner {
         let Some(mut new) = rewrite.finish(cx.io.memory) else {
             let retry =
                 CleaningState::RetryAt(cx.io.now.monotonic + cx.common.config.ticks(RETRY_TICKS));
-            cx.segments.sealed.range_mut(indexes).for_each(|sealed| sealed.cleaning = retry);
+            cx.segments.set_cleaning(indexes, retry);
             cx.common.counters.cleanings_discarded += 1;
             if rewrite.repair.is_some() {
                 cx.damage.give_up_rewrite(cx.common, cx.segments);
@@ -401,7 +401,7 @@ impl Cleaner {
             counts.report(cx.common, new.sequence, false);
         }
 
-        cx.segments.sealed.insert(indexes.start, new);
+        cx.segments.insert_sealed(indexes.start, new);
     }
 
     /// Releases the memory, and forgets all files. No disk order may be in flight.

@@ -125,17 +125,17 @@ impl Run {
 impl Rewrite {
     /// `indexes`: the run among the sealed segments. The latest lane checkpoint must be committed.
     pub fn new(cx: &mut CleanContext<'_, '_>, indexes: Range<usize>) -> Self {
-        let (file, nonce) = (cx.io.ops.next_file(cx.common.config.owner), cx.segments.new_nonce());
+        let (file, nonce) = (cx.io.ops.next_file(cx.common.config.owner), cx.common.new_nonce());
         let (first, last) =
-            (&cx.segments.sealed[indexes.start], &cx.segments.sealed[indexes.end - 1]);
+            (&cx.segments.sealed()[indexes.start], &cx.segments.sealed()[indexes.end - 1]);
         let (sequences, lsns) =
             (first.sequence..=last.last_sequence(), first.first_lsn..last.end_lsn);
-        let old = cx.segments.sealed.range(indexes.clone());
+        let old = cx.segments.sealed().range(indexes.clone());
         let rewrites = old.fold(1, |sum: u32, sealed| sum.saturating_add(sealed.rewrites));
         let run = Run { sequences, lsns, file, file_bytes: 0, nonce, rewrites };
         let cleanable_end = cx.cleanable_end;
         let with_survivors =
-            cx.segments.sealed.range(indexes).filter(|sealed| {
+            cx.segments.sealed().range(indexes).filter(|sealed| {
                 !sealed.is_expired(cx.partitions) || sealed.end_lsn > cleanable_end
             });
         let unread = with_survivors.map(|sealed| sealed.first_lsn..sealed.end_lsn).collect();

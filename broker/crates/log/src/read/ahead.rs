@@ -169,7 +169,7 @@ impl Reads {
 
         // The first partition without batches chooses the segment, so none starves. But partitions in the segment before
         // catch up first. Otherwise they would need the same blocks again, a little later.
-        let before = cx.segments.sealed.iter().rev().find(|sealed| sealed.sequence < first);
+        let before = cx.segments.sealed().iter().rev().find(|sealed| sealed.sequence < first);
         let from = before.map_or(first, |sealed| sealed.sequence);
 
         let mut answer = if self.count() == 0 { Prefetch::Idle } else { Prefetch::Busy };

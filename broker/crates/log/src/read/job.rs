@@ -81,7 +81,7 @@ impl Reads {
             }
         }
 
-        let active = cx.segments.active.as_ref().filter(|active| active.sequence == sequence);
+        let active = cx.segments.active().filter(|active| active.sequence == sequence);
         let point = match active {
             Some(active) => point_in_active(active, &job.target, cx.partitions),
             None => {

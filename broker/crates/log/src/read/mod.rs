@@ -11,6 +11,7 @@
 //!   and searches by time. It also takes over wherever a gather finds no batch, and only a walk reports damage.
 
 mod ahead;
+mod bucket;
 mod cached;
 mod cursor;
 mod entries;
@@ -29,6 +30,7 @@ mod timestamps;
 use std::ops::RangeInclusive;
 
 pub use ahead::{ColdFetch, ColdPartition, Prefetch, is_cold};
+pub use bucket::{BucketReads, ReadFailure};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::BLOCK_BYTES;
@@ -109,7 +111,7 @@ pub struct ReadContext<'a, 'i> {
     pub common: &'a mut Common,
     pub tail: &'a Tail,
     pub writer: &'a Writer,
-    pub segments: &'a mut Segments,
+    pub segments: &'a Segments,
     pub partitions: &'a Partitions,
     /// The log closes its files.
     pub is_closing: bool,
@@ -235,7 +237,7 @@ impl Reads {
             if let Some(lost) = cached.get(first).filter(|entry| entry.is_lost) {
                 return Read::MarkedLost { from: offset, to: lost.next.min(served_end) };
             }
-            let cache = &cx.writer.cache;
+            let cache = cx.writer.cache();
             let offsets = offset..served_end;
             let bytes =
                 cached::read_partition(cx.io.memory, cache, partition, offsets, bytes_max, pieces);
@@ -324,7 +326,7 @@ impl Reads {
                 pieces,
             );
         }
-        if let Some(commits) = cx.writer.cache.commits_from(from) {
+        if let Some(commits) = cx.writer.cache().commits_from(from) {
             cx.common.counters.reads_cached += 1;
             return cached::read_lane(cx.io.memory, commits, from, bytes_max, pieces);
         }
@@ -352,7 +354,7 @@ impl Reads {
     /// Reads the checkpoint at the beginning of the log, which is a snapshot for followers that are further behind.
     pub fn read_snapshot(&mut self, cx: &mut ReadContext<'_, '_>) -> LaneRead {
         let sealed = cx.segments.sealed_with_entries().next().map(ReadableSegment::from);
-        let active = cx.segments.active.as_ref().map(ReadableSegment::from);
+        let active = cx.segments.active().map(ReadableSegment::from);
         let Some(segment) = sealed.or(active) else { return LaneRead::AtEnd };
         if segment.end_position == COMMITS_START {
             return LaneRead::Busy;

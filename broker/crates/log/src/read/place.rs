@@ -83,7 +83,7 @@ pub fn points_in_memory<'a>(
     sequence: u64,
     want: &Want,
 ) -> Option<Cow<'a, [IndexPoint]>> {
-    if let Some(active) = cx.segments.active.as_ref().filter(|active| active.sequence == sequence) {
+    if let Some(active) = cx.segments.active().filter(|active| active.sequence == sequence) {
         let part = active.active_part(cx.partitions.get(want.partition)?)?;
         let mut points = Vec::new();
         for point in active.points_back(&part) {
@@ -111,7 +111,7 @@ pub fn points_in_memory<'a>(
 /// No segment has the offset. Offsets up to the returned one are lost.
 fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<Stored, Offset> {
     let mut lost_to = partition.committed_end;
-    if let Some(active) = &segments.active
+    if let Some(active) = segments.active()
         && let Some(part) = active.active_part(partition)
     {
         if part.first_offset <= offset.0 {
@@ -122,11 +122,12 @@ fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<
     }
 
     // A binary search for the last part that begins at or below the offset. Segments without the partition are skipped.
-    let mut range = 0..segments.sealed.len();
+    let mut range = 0..segments.sealed().len();
     let mut last = None;
     while !range.is_empty() {
         let middle = range.start.midpoint(range.end);
-        match (middle..range.end).find_map(|at| Some((at, segments.sealed[at].find(partition.id)?)))
+        match (middle..range.end)
+            .find_map(|at| Some((at, segments.sealed()[at].find(partition.id)?)))
         {
             Some((at, part)) if part.first <= offset.0 => {
                 (range.start, last) = (at + 1, Some((at, part)))
@@ -138,7 +139,7 @@ fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<
 
     let (at, part) = last.filter(|(_, part)| offset.0 < part.next).ok_or(lost_to)?;
     Ok(Stored {
-        segment: (&segments.sealed[at]).into(),
+        segment: (&segments.sealed()[at]).into(),
         offsets: part.first..part.next,
         bytes: part.bytes,
     })
@@ -180,7 +181,7 @@ pub fn locate_time(
 ) -> Option<(ReadableSegment, PartitionSelection)> {
     let sealed = segments.parts_from(partition).filter(|(sealed, _)| sealed.end_lsn > from);
     let sealed = sealed.map(|(sealed, part)| (sealed.into(), part.first..part.next, part.time_max));
-    let active = segments.active.as_ref().and_then(|active| {
+    let active = segments.active().and_then(|active| {
         let part = active.active_part(partition)?;
         Some((active.into(), part.first_offset..part.next_offset, part.time_max))
     });
@@ -216,7 +217,7 @@ pub fn segment_with(
             false => Err(LaneRead::Unreadable { lsn, is_device_error: false }),
         };
     }
-    let active = segments.active.as_ref();
+    let active = segments.active();
     match active.filter(|active| active.first_lsn <= lsn && lsn < tail.durable_end) {
         Some(active) => Ok((active.into(), tail.durable_end)),
         None => Err(LaneRead::Unreadable { lsn, is_device_error: false }),

@@ -98,14 +98,14 @@ impl Reads {
         mut filter: TimestampFilter,
     ) -> Lookup {
         let partition = &cx.partitions.list[at as usize];
-        let segments = &*cx.segments;
+        let segments = cx.segments;
         let sealed = || {
             segments.parts_from(partition).map(|(sealed, part)| {
                 let offsets = part.first..part.next;
                 (sealed, Stretch { offsets, timestamp_max: part.timestamp_max })
             })
         };
-        let active = segments.active.as_ref().and_then(|active| {
+        let active = segments.active().and_then(|active| {
             let part = active.active_part(partition)?;
             let offsets = part.first_offset..part.next_offset;
             Some((active, part, Stretch { offsets, timestamp_max: part.timestamp_max }))

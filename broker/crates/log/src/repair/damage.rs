@@ -69,7 +69,7 @@ impl Damage {
     /// A reader of one partition has met damage in this segment. Searches the segment for the corrupt entry, since
     /// another replica may have it.
     pub fn locate(&mut self, common: &Common, segments: &Segments, tail: &Tail, sequence: u64) {
-        let active = segments.active.as_ref().filter(|active| active.sequence == sequence);
+        let active = segments.active().filter(|active| active.sequence == sequence);
         let (first, end) = match (segments.find_sealed(sequence), active) {
             _ if !common.config.replicated => return,
             (Some(sealed), _) => (sealed.first_lsn, sealed.end_lsn.min(tail.durable_end)),
@@ -83,7 +83,7 @@ impl Damage {
 
     /// The segment that holds this entry, once all its entries are durable. Of the active segment, only the durable part.
     fn segment_with(&self, segments: &Segments, tail: &Tail, lsn: Lsn) -> Option<Target> {
-        let mut target = match (segments.sealed_with(lsn), &segments.active) {
+        let mut target = match (segments.sealed_with(lsn), segments.active()) {
             (Some(sealed), _) if sealed.end_lsn > tail.durable_end => return None,
             (Some(sealed), _) => target_of(sealed, sealed.first_lsn, sealed.end_lsn),
             (None, Some(active)) if active.first_lsn <= lsn && lsn < tail.durable_end => Target {

@@ -67,7 +67,7 @@ impl Scrub {
 
     /// Time of the next read, if there will be one.
     pub fn deadline(&self, common: &Common, segments: &Segments) -> Option<Monotonic> {
-        let is_on = common.config.scrub_bytes_per_second > 0 && !segments.sealed.is_empty();
+        let is_on = common.config.scrub_bytes_per_second > 0 && !segments.sealed().is_empty();
         let reads_on = self.reading.is_none() && (is_on || self.is_searching());
         reads_on.then_some(self.due)
     }

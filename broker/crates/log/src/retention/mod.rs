@@ -253,7 +253,7 @@ impl Retainer {
             }
         }
 
-        let active = segments.active.as_ref()?;
+        let active = segments.active()?;
         let part = active.active_part(partition)?;
         let end = PartEnd { offset: part.next_offset, lsn: Lsn(u64::MAX) };
         self.expire_points(partition, &active.points_of(&part), end, cutoff, time);

@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use corelog_base::io::disk::{DiskDone, DiskOrder, FileId, OpId};
+use corelog_base::io::random::Random;
 use corelog_base::planted::{Bug, is_planted};
 
 use super::config::LogConfig;
@@ -63,10 +64,11 @@ pub struct Common {
     orders: Vec<Ordered>,
     /// Follows the disk orders themselves. So a stop also closes the files of a task that it has cut short.
     open_files: BTreeSet<FileId>,
+    random: Random,
 }
 
 impl Common {
-    pub fn new(config: LogConfig) -> Self {
+    pub fn new(config: LogConfig, random: Random) -> Self {
         Self {
             config,
             counters: LogCounters::default(),
@@ -75,7 +77,13 @@ impl Common {
             free_bytes: None,
             orders: Vec::with_capacity(64),
             open_files: BTreeSet::new(),
+            random,
         }
+    }
+
+    /// A random number that tells a new file or object from all earlier ones.
+    pub fn new_nonce(&mut self) -> u64 {
+        self.random.next_u64()
     }
 
     /// Gives an order to the disk.

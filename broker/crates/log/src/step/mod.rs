@@ -5,6 +5,7 @@ mod config;
 mod counters;
 mod event;
 mod io;
+mod lifecycle;
 mod pace;
 mod settings;
 
@@ -17,5 +18,6 @@ pub use event::{
     ReadId, RecoveryReport, Replayed,
 };
 pub use io::{Io, OpIds};
+pub use lifecycle::{Lifecycle, Phase};
 pub use pace::{Pace, Priority};
 pub use settings::{FlushMethod, LogSettings};

@@ -16,10 +16,10 @@ use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::ids::Epoch;
 
 use super::segment::IndexLocation;
+use crate::Log;
 use crate::format::manifest::Manifest;
 use crate::format::name;
-use crate::step::{Common, Io, Purpose};
-use crate::{Log, State};
+use crate::step::{Common, Io, Phase, Purpose};
 
 /// Bytes of one read and write.
 const PIECE_BYTES: u64 = 512 << 10;
@@ -41,7 +41,7 @@ pub enum CopyState {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Phase {
+enum Stage {
     Running,
     /// The log is writing its last entries.
     AwaitingStop,
@@ -87,7 +87,7 @@ struct Target {
 #[derive(Debug)]
 pub struct DiskCopy {
     to: DirectoryId,
-    phase: Phase,
+    stage: Stage,
     /// Orders that follow each other without a decision in between, the next one last.
     script: Vec<DiskOrder>,
     /// The order in flight.
@@ -108,11 +108,11 @@ pub struct DiskCopy {
 }
 
 impl DiskCopy {
-    fn new(to: DirectoryId, phase: Phase, epoch: Epoch, common: &Common, io: &mut Io<'_>) -> Self {
+    fn new(to: DirectoryId, stage: Stage, epoch: Epoch, common: &Common, io: &mut Io<'_>) -> Self {
         let (lane, file) = (common.config.lane, io.ops.next_file(common.config.owner));
         let mut copy = Self {
             to,
-            phase,
+            stage,
             script: Vec::new(),
             order: None,
             open: None,
@@ -146,14 +146,14 @@ impl DiskCopy {
     }
 
     fn end(&mut self, state: CopyState) {
-        if !matches!(self.phase, Phase::Ending(_)) {
-            self.phase = Phase::Ending(state);
+        if !matches!(self.stage, Stage::Ending(_)) {
+            self.stage = Stage::Ending(state);
         }
     }
 
     /// True if no order is in flight, and none will follow.
     fn is_over(&self) -> bool {
-        matches!(self.phase, Phase::Ending(_)) && self.order.is_none() && self.open.is_none()
+        matches!(self.stage, Stage::Ending(_)) && self.order.is_none() && self.open.is_none()
     }
 
     fn give(&mut self, common: &mut Common, io: &mut Io<'_>, order: DiskOrder) {
@@ -177,7 +177,7 @@ impl DiskCopy {
             DiskDone::Space { free_bytes } => !has_room(free_bytes),
             _ => false,
         };
-        if has_failed && !matches!(self.phase, Phase::Ending(_)) {
+        if has_failed && !matches!(self.stage, Stage::Ending(_)) {
             let lane = common.config.lane.0;
             let to = self.to.0;
             tracing::error!(
@@ -193,7 +193,7 @@ impl DiskCopy {
         match (order, self.open) {
             (DiskOrder::Close { .. }, _) => self.open = None,
             (DiskOrder::Read { position, slot, len, .. }, Some((file, _)))
-                if !matches!(self.phase, Phase::Ending(_)) =>
+                if !matches!(self.stage, Stage::Ending(_)) =>
             {
                 self.give(common, io, DiskOrder::Write { file, position, slot, len });
             }
@@ -255,7 +255,7 @@ impl DiskCopy {
                 self.plan_piece(io, source)
             }
             // The active segment stays open for its next commits.
-            (Some(_), None, None) if self.phase != Phase::Finishing => return false,
+            (Some(_), None, None) if self.stage != Stage::Finishing => return false,
             (Some((file, _)), ..) => {
                 self.plan([DiskOrder::Flush { file }, DiskOrder::Close { file }])
             }
@@ -299,18 +299,18 @@ impl Log {
     /// Begins to copy the log to another data directory, which has no files of this lane. `epoch`: the lane's present one.
     /// [`Self::allow_copy`] sets the pace.
     pub fn begin_copy(&mut self, io: &mut Io<'_>, to: DirectoryId, epoch: Epoch) {
-        self.begin_copy_in(io, to, Phase::Running, epoch);
+        self.begin_copy_in(io, to, Stage::Running, epoch);
     }
 
     /// Like [`Self::begin_copy`] for a failed log, but copies no entries. The log there starts as one that has lost its files.
     pub fn begin_empty_copy(&mut self, io: &mut Io<'_>, to: DirectoryId, epoch: Epoch) {
         assert!(self.common.failure.is_some());
-        self.begin_copy_in(io, to, Phase::Abandoning, epoch);
+        self.begin_copy_in(io, to, Stage::Abandoning, epoch);
     }
 
-    fn begin_copy_in(&mut self, io: &mut Io<'_>, to: DirectoryId, phase: Phase, epoch: Epoch) {
+    fn begin_copy_in(&mut self, io: &mut Io<'_>, to: DirectoryId, stage: Stage, epoch: Epoch) {
         assert!(self.copy.as_ref().is_none_or(|copy| copy.is_over()), "one copy at a time");
-        self.copy = Some(Box::new(DiskCopy::new(to, phase, epoch, &self.common, io)));
+        self.copy = Some(Box::new(DiskCopy::new(to, stage, epoch, &self.common, io)));
         self.advance_copy(io);
     }
 
@@ -333,8 +333,8 @@ impl Log {
 
     /// Like [`Self::stop`], but completes the copy before the files are closed.
     pub fn stop_with_copy(&mut self, io: &mut Io<'_>) {
-        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.phase == Phase::Running) {
-            copy.phase = Phase::AwaitingStop;
+        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.stage == Stage::Running) {
+            copy.stage = Stage::AwaitingStop;
         }
         self.stop(io);
     }
@@ -342,10 +342,10 @@ impl Log {
     /// The state of the last copy that was begun, and its bytes so far. An end is reported when its files are closed.
     pub fn copy_state(&self) -> Option<(CopyState, u64)> {
         let copy = self.copy.as_ref()?;
-        let is_steady = matches!(self.state, State::Running | State::Dormant);
-        let state = match copy.phase {
-            Phase::Ending(state) if copy.is_over() => state,
-            Phase::Running if is_steady && copy.left_bytes <= NEARLY_DONE_BYTES => {
+        let is_steady = matches!(self.lifecycle.phase(), Phase::Running | Phase::Dormant);
+        let state = match copy.stage {
+            Stage::Ending(state) if copy.is_over() => state,
+            Stage::Running if is_steady && copy.left_bytes <= NEARLY_DONE_BYTES => {
                 CopyState::NearlyDone
             }
             _ => CopyState::Copying,
@@ -361,8 +361,8 @@ impl Log {
 
     /// The stopping log has made its last write. True if no copy needs its files any more.
     pub(crate) fn finish_copy(&mut self, io: &mut Io<'_>) -> bool {
-        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.phase == Phase::AwaitingStop) {
-            copy.phase = Phase::Finishing;
+        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.stage == Stage::AwaitingStop) {
+            copy.stage = Stage::Finishing;
         }
         self.advance_copy(io);
         self.copy.as_ref().is_none_or(|copy| copy.is_over())
@@ -372,17 +372,17 @@ impl Log {
     #[cold]
     pub(crate) fn advance_copy(&mut self, io: &mut Io<'_>) {
         let Some(mut copy) = self.copy.take() else { return };
-        if copy.phase != Phase::Abandoning && self.common.failure.is_some() {
+        if copy.stage != Stage::Abandoning && self.common.failure.is_some() {
             copy.end(CopyState::Failed);
-        } else if copy.phase == Phase::Running && self.is_closing() {
+        } else if copy.stage == Stage::Running && self.lifecycle.is_closing() {
             copy.end(CopyState::Cancelled);
         }
         if copy.order.is_none() {
             if copy.script.is_empty() {
                 self.plan_copy(&mut copy, io);
             }
-            let order = match (copy.phase, copy.open) {
-                (Phase::Ending(_), open) => open.map(|(file, _)| DiskOrder::Close { file }),
+            let order = match (copy.stage, copy.open) {
+                (Stage::Ending(_), open) => open.map(|(file, _)| DiskOrder::Close { file }),
                 _ => copy.script.pop(),
             };
             if let Some(order) = order {
@@ -395,13 +395,13 @@ impl Log {
     /// All planned orders are complete: decides on the next ones.
     fn plan_copy(&mut self, copy: &mut DiskCopy, io: &mut Io<'_>) {
         let lane = self.common.config.lane;
-        match copy.phase {
-            Phase::Running if copy.allowance > 0 && self.is_recovered => {
+        match copy.stage {
+            Stage::Running if copy.allowance > 0 && self.lifecycle.is_recovered() => {
                 copy.plan_segments(&self.common, io, &self.copy_sources(false));
             }
-            Phase::Abandoning => copy.end(CopyState::Complete),
-            Phase::Finishing if copy.is_manifest_final => copy.end(CopyState::Complete),
-            Phase::Finishing => {
+            Stage::Abandoning => copy.end(CopyState::Complete),
+            Stage::Finishing if copy.is_manifest_final => copy.end(CopyState::Complete),
+            Stage::Finishing => {
                 if !copy.plan_segments(&self.common, io, &self.copy_sources(true)) {
                     copy.manifest = self.current_manifest();
                     // Without a promise in the manifest, the missing vote is not reported as a loss.
@@ -414,14 +414,14 @@ impl Log {
                     ]);
                 }
             }
-            Phase::Running | Phase::AwaitingStop | Phase::Ending(_) => {}
+            Stage::Running | Stage::AwaitingStop | Stage::Ending(_) => {}
         }
     }
 
     /// The segments by sequence. `is_final`: the log writes nothing more.
     fn copy_sources(&self, is_final: bool) -> Vec<Source> {
         let mut sources = Vec::new();
-        for sealed in self.segments.sealed.iter().filter(|sealed| !sealed.is_unused) {
+        for sealed in self.segments.sealed().iter().filter(|sealed| !sealed.is_unused) {
             let (end, unused) = match sealed.index_location {
                 IndexLocation::Footer(trailer) => {
                     (sealed.file_bytes, (sealed.commits_end, trailer.image_position))
@@ -437,7 +437,7 @@ impl Log {
             sources.push(Source { sequence, nonce, file, file_bytes, end, unused });
         }
 
-        if let Some(active) = &self.segments.active {
+        if let Some(active) = self.segments.active() {
             let (sequence, nonce, file, file_bytes) =
                 (active.sequence, active.nonce, active.file, active.file_bytes);
             let end = active.durable_position;

@@ -3,30 +3,46 @@
 //!
 //! A start checks the image, but reads no page. So the trailer is written only when the pages are durable. Otherwise a
 //! power cut could leave a valid footer with torn pages, and their readers would walk the segment for ever.
+//!
+//! ```text
+//! write all but the trailer ─ flush ─ write the last block, with the trailer ─ flush
+//! ```
+
+use std::collections::VecDeque;
 
 use corelog_base::io::disk::{DiskDone, DiskOrder, FileId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::checksum::crc32c;
-use corelog_protocol::ids::Lsn;
 
 use super::segment::{IndexLocation, SealedSegment};
-use super::segments::Segments;
 use crate::format::footer;
 use crate::format::footer::{TRAILER_BYTES, Trailer};
 use crate::step::{Common, Io, LogFailure, Purpose};
-use crate::write::flush::Pipeline;
 
-/// A footer that is being written, then flushed.
+/// Writes one footer at a time.
+#[derive(Debug, Default)]
+pub struct FooterWriter {
+    job: Option<FooterJob>,
+    /// False if no sealed segment needs a footer. Spares each step a search through thousands of segments.
+    may_have_work: bool,
+}
+
 #[derive(Debug)]
-pub struct FooterJob {
+struct FooterJob {
     sequence: u64,
     file: FileId,
     trailer: Trailer,
-    /// The latest write is complete, and its flush is in flight.
-    is_written: bool,
-    /// The second write of the footer, until it is ordered.
-    last_block: Option<LastBlock>,
+    step: Step,
+}
+
+/// The disk order in flight.
+#[derive(Debug)]
+enum Step {
+    WritingPages(LastBlock),
+    FlushingPages(LastBlock),
+    WritingTrailer,
+    FlushingTrailer,
 }
 
 /// The last block of a file, with the trailer.
@@ -36,90 +52,100 @@ struct LastBlock {
     bytes: Vec<u8>,
 }
 
-impl Segments {
-    /// True while the footer of this segment is being written.
-    pub fn is_writing_footer(&self, sequence: u64) -> bool {
-        self.footer.as_ref().is_some_and(|job| job.sequence == sequence)
+impl FooterWriter {
+    pub fn on_sealed(&mut self) {
+        self.may_have_work = true;
     }
 
-    /// Begins the next footer if one is due. One at a time.
-    pub fn advance_footer(
+    pub fn is_writing(&self, sequence: u64) -> bool {
+        self.job.as_ref().is_some_and(|job| job.sequence == sequence)
+    }
+
+    /// Begins the footer of the oldest durable segment that has none.
+    pub fn advance(
         &mut self,
         common: &mut Common,
         io: &mut Io<'_>,
-        durable_end: Lsn,
-        pipeline: &Pipeline,
+        segments: &mut VecDeque<SealedSegment>,
+        is_durable: impl Fn(&SealedSegment) -> bool,
     ) {
-        if self.footer.is_some() || !self.may_lack_footers {
+        if self.job.is_some() || !self.may_have_work {
             return;
         }
         let lacks_footer = |sealed: &&mut SealedSegment| {
             matches!(sealed.index_location, IndexLocation::Memory) && !sealed.is_empty()
         };
-        let mut lacking = self.sealed.iter_mut().filter(lacks_footer).peekable();
-        self.may_lack_footers = lacking.peek().is_some();
-        let due = lacking
-            .find(|sealed| sealed.end_lsn <= durable_end && !pipeline.is_in_flight(sealed.file));
-        let Some(sealed) = due else { return };
+        let mut lacking = segments.iter_mut().filter(lacks_footer).peekable();
+        self.may_have_work = lacking.peek().is_some();
+
+        // Recovery trusts a footer, and does not check the commits in front of it.
+        let Some(sealed) = lacking.find(|sealed| is_durable(sealed)) else { return };
         let Some((trailer, slot, len)) = footer_blocks(io.memory, sealed) else {
             sealed.index_location = IndexLocation::MemoryForGood;
             return;
         };
 
-        // The metadata lane has no batches. Its only page is empty, so one write is enough.
-        let last_block = common.config.has_topics().then(|| {
+        let step = if common.config.has_topics() {
+            // The first write has zeros in place of the trailer.
             let block = &mut io.memory.bytes_mut(slot)[len as usize - BLOCK_BYTES..len as usize];
             let bytes = block.to_vec();
             block[BLOCK_BYTES - TRAILER_BYTES..].fill(0);
-            LastBlock { position: sealed.file_bytes - BLOCK_BYTES as u64, bytes }
-        });
+            Step::WritingPages(LastBlock {
+                position: sealed.file_bytes - BLOCK_BYTES as u64,
+                bytes,
+            })
+        } else {
+            // The metadata lane has no batches. Its only page is empty, so one write is enough.
+            Step::WritingTrailer
+        };
 
         let file = sealed.file;
-        self.footer = Some(FooterJob {
-            sequence: sealed.sequence,
-            file,
-            trailer,
-            is_written: false,
-            last_block,
-        });
+        self.job = Some(FooterJob { sequence: sealed.sequence, file, trailer, step });
         common.counters.bytes_footer += u64::from(len);
         let order = DiskOrder::Write { file, position: trailer.image_position, slot, len };
         common.order(io, Purpose::Footer, order);
     }
 
-    /// An order for the footer is complete.
-    pub fn on_footer_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) {
-        let Some(job) = self.footer.take() else { return };
+    /// The order in flight is complete. Gives the next one.
+    pub fn on_done(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_>,
+        segments: &mut VecDeque<SealedSegment>,
+        done: &DiskDone,
+    ) {
+        let Some(job) = self.job.take() else { return };
         if matches!(done, DiskDone::Failed(_)) {
-            common.fail(if job.is_written { LogFailure::Flush } else { LogFailure::Write });
-            return;
-        }
-        if !job.is_written {
-            common.order(io, Purpose::Footer, DiskOrder::Flush { file: job.file });
-            self.footer = Some(FooterJob { is_written: true, ..job });
-            return;
+            return common.fail(match job.step {
+                Step::WritingPages(_) | Step::WritingTrailer => LogFailure::Write,
+                Step::FlushingPages(_) | Step::FlushingTrailer => LogFailure::Flush,
+            });
         }
 
-        if let Some(LastBlock { position, bytes }) = job.last_block {
-            if common.failure.is_none() {
+        let file = job.file;
+        let (step, order) = match job.step {
+            Step::WritingPages(block) => (Step::FlushingPages(block), DiskOrder::Flush { file }),
+            // A failed log writes nothing more.
+            Step::FlushingPages(_) if common.failure.is_some() => return,
+            Step::FlushingPages(LastBlock { position, bytes }) => {
                 let Piece { slot, len, .. } = io.memory.copy_in(&bytes);
                 common.counters.bytes_footer += u64::from(len);
-                common.order(
-                    io,
-                    Purpose::Footer,
-                    DiskOrder::Write { file: job.file, position, slot, len },
-                );
-                self.footer = Some(FooterJob { is_written: false, last_block: None, ..job });
+                (Step::WritingTrailer, DiskOrder::Write { file, position, slot, len })
             }
-            return;
-        }
-
-        common.counters.footers_written += 1;
-        if let Some(sealed) = self.sealed.iter_mut().find(|sealed| sealed.sequence == job.sequence)
-        {
-            sealed.index_location = IndexLocation::Footer(job.trailer);
-            sealed.index = None;
-        }
+            Step::WritingTrailer => (Step::FlushingTrailer, DiskOrder::Flush { file }),
+            Step::FlushingTrailer => {
+                // Readers find the index on the disk now, so it can leave the memory.
+                let sealed = segments.iter_mut().find(|sealed| sealed.sequence == job.sequence);
+                if let Some(sealed) = sealed {
+                    sealed.index_location = IndexLocation::Footer(job.trailer);
+                    sealed.index = None;
+                }
+                common.counters.footers_written += 1;
+                return;
+            }
+        };
+        common.order(io, Purpose::Footer, order);
+        self.job = Some(FooterJob { step, ..job });
     }
 }
 
@@ -131,6 +157,8 @@ pub fn footer_blocks(
     let (image, pages) = footer::lay_out(sealed.index.as_ref()?, sealed.nonce);
     let index_bytes = image.len() + pages.len();
     let disk_bytes = footer::disk_bytes(index_bytes as u64);
+
+    // The footer ends with the file, so that a start finds the trailer without a search.
     let image_position = sealed.file_bytes.checked_sub(disk_bytes)?;
     if image_position < sealed.commits_end || disk_bytes > footer::FOOTER_BYTES_MAX {
         return None;
@@ -143,6 +171,7 @@ pub fn footer_blocks(
         image_crc: crc32c(&image),
         pages_bytes: pages.len() as u32,
     };
+
     let slot = memory.allocate(disk_bytes as usize);
     let bytes = &mut memory.bytes_mut(slot)[..disk_bytes as usize];
     let trailer_start = bytes.len() - TRAILER_BYTES;

@@ -24,10 +24,10 @@ use corelog_base::io::time::Monotonic;
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::ids::{Epoch, Lsn, Position};
 
+use crate::Log;
 use crate::format::manifest::Manifest;
 use crate::format::name;
 use crate::step::{Common, Io, LogConfig, LogEvent, LogFailure, LossKind, LostFile, Purpose};
-use crate::{Log, State};
 
 /// Longest time for which the manifest lags behind the log: 5 s.
 const REFRESH_TICKS: u64 = 5;
@@ -278,12 +278,12 @@ impl Log {
     pub(crate) fn current_manifest(&self) -> Manifest {
         let Self { manifest, segments, tail, .. } = self;
         let mut content = manifest.content.clone();
-        let active = segments.active.as_ref();
+        let active = segments.active();
 
         // Lost files stay listed until the header of a new segment records how the log goes on without them.
         let keeps_lost_files = self.lost_file.is_some() && active.is_none();
         if manifest.are_segments_changed && !keeps_lost_files {
-            let used = segments.sealed.iter().filter(|sealed| !sealed.is_unused);
+            let used = segments.sealed().iter().filter(|sealed| !sealed.is_unused);
             content.first_lsn = segments.first_lsn();
             content.rewrites = used.clone().map(|sealed| u64::from(sealed.rewrites)).sum();
             let sealed = used.map(|sealed| sealed.sequence..=sealed.last_sequence());
@@ -355,8 +355,8 @@ impl Log {
     /// replica has not copied the entries again yet.
     pub fn lost_file(&self) -> Option<LostFile> {
         let is_replaced = match self.common.config.replicated {
-            true => self.state == State::Running && self.replica.unreplaced.is_none(),
-            false => self.is_recovered,
+            true => self.lifecycle.is_running() && self.replica.unreplaced.is_none(),
+            false => self.lifecycle.is_recovered(),
         };
         self.lost_file.filter(|_| !is_replaced)
     }

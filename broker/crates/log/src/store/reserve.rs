@@ -100,7 +100,7 @@ impl Log {
         // Only a log without a reserve never measures the free space.
         let Some(free_bytes) = self.common.free_bytes else { return true };
         let active =
-            segments.active.as_ref().filter(|active| active.is_reserved && !segments.needs_roll);
+            segments.active().filter(|active| active.is_reserved && !segments.needs_roll());
         let unused_bytes = active.map_or(0, |active| active.file_bytes - active.position);
         let needed_bytes = self.segment_sizes().reserved(entry_bytes(RECEIVE_BYTES));
         free_bytes.saturating_add(unused_bytes + segments.preparer.file_bytes())

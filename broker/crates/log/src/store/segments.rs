@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 
-use corelog_base::io::random::Random;
+use corelog_base::io::disk::DiskDone;
 use corelog_protocol::entry::entry_bytes;
 use corelog_protocol::ids::Lsn;
 
-use super::footer::FooterJob;
+use super::footer::FooterWriter;
 use super::prepare::{HeaderFields, PrepareContext, Prepared, Preparer};
-use super::segment::{ActiveSegment, POINTS_TARGET, SealedSegment, SparePoints};
+use super::segment::{ActiveSegment, CleaningState, POINTS_TARGET, SealedSegment, SparePoints};
 use crate::format::commit_header::COMMIT_HEADER_BYTES;
 use crate::format::{COMMITS_START, blocks, checkpoint, footer};
 use crate::state::partitions::{Part, Partition, Partitions};
@@ -19,30 +19,26 @@ use crate::step::{Common, Io, LogConfig, Purpose};
 use crate::wiring::replica::ReplicaState;
 
 pub struct Segments {
-    pub active: Option<ActiveSegment>,
+    active: Option<ActiveSegment>,
     /// Oldest first.
-    pub sealed: VecDeque<SealedSegment>,
+    sealed: VecDeque<SealedSegment>,
     pub preparer: Preparer,
     /// Sequence of the next segment file.
-    pub next_sequence: u64,
+    next_sequence: u64,
     /// The active segment is full, and the roll has to wait.
-    pub needs_roll: bool,
+    needs_roll: bool,
     /// The log was rebuilt from a snapshot: the first segment of this start voids all older ones.
-    pub is_from_snapshot: bool,
+    is_from_snapshot: bool,
     /// Bytes of the leader's records in the latest segments, counted while these use reserved disk space.
-    pub reserved_bytes: u64,
-    /// The footer that is being written.
-    pub(crate) footer: Option<FooterJob>,
-    /// False if no sealed segment needs a footer. Spares each step a search through thousands of segments.
-    pub(crate) may_lack_footers: bool,
+    reserved_bytes: u64,
+    footers: FooterWriter,
     /// Expired bytes are counted in the segments below this sequence.
     counted_end: u64,
     spare_points: SparePoints,
-    random: Random,
 }
 
 impl Segments {
-    pub fn new(random: Random) -> Self {
+    pub fn new() -> Self {
         Self {
             active: None,
             sealed: VecDeque::new(),
@@ -51,12 +47,41 @@ impl Segments {
             needs_roll: false,
             is_from_snapshot: false,
             reserved_bytes: 0,
-            footer: None,
-            may_lack_footers: false,
+            footers: FooterWriter::default(),
             counted_end: 0,
             spare_points: SparePoints::default(),
-            random,
         }
+    }
+
+    /// Takes over the segments that recovery has found. All of them are sealed.
+    pub fn on_recovered(
+        &mut self,
+        sealed: Vec<SealedSegment>,
+        next_sequence: u64,
+        is_from_snapshot: bool,
+    ) {
+        self.sealed = sealed.into();
+        self.footers.on_sealed();
+        self.next_sequence = next_sequence;
+        self.is_from_snapshot = is_from_snapshot;
+    }
+
+    /// `None` until the first segment of this start is ready.
+    pub fn active(&self) -> Option<&ActiveSegment> {
+        self.active.as_ref()
+    }
+
+    pub fn active_mut(&mut self) -> Option<&mut ActiveSegment> {
+        self.active.as_mut()
+    }
+
+    /// Oldest first.
+    pub fn sealed(&self) -> &VecDeque<SealedSegment> {
+        &self.sealed
+    }
+
+    pub fn next_sequence(&self) -> u64 {
+        self.next_sequence
     }
 
     pub fn len(&self) -> usize {
@@ -119,10 +144,6 @@ impl Segments {
         }
     }
 
-    pub fn new_nonce(&mut self) -> u64 {
-        self.random.next_u64()
-    }
-
     /// LSN of the oldest entry on disk.
     pub fn first_lsn(&self) -> Lsn {
         self.sealed_with_entries()
@@ -167,7 +188,7 @@ impl Segments {
         let is_start = self.active.is_none();
         let is_replicated = common.config.replicated;
         let header = HeaderFields {
-            nonce: self.random.next_u64(),
+            nonce: common.new_nonce(),
             // The first segment after a start says from which LSN on all older segments are void.
             supersedes: is_start.then_some(tail.next_lsn),
             is_from_snapshot: is_start && self.is_from_snapshot,
@@ -191,12 +212,21 @@ impl Segments {
         }
     }
 
+    /// Notes that the active segment should end. That holds until the next one is active.
+    pub fn request_roll(&mut self) {
+        self.needs_roll = true;
+    }
+
+    pub fn needs_roll(&self) -> bool {
+        self.needs_roll
+    }
+
     /// Seals the active segment, if there is one.
     pub fn seal_active(&mut self, partitions: &Partitions, tail: &Tail) {
         if let Some(active) = self.active.take() {
             let (sealed, spare_points) = active.seal(partitions, &tail.epochs, tail.next_lsn);
             self.sealed.push_back(sealed);
-            self.may_lack_footers = true;
+            self.footers.on_sealed();
             self.spare_points = spare_points;
         }
     }
@@ -211,6 +241,52 @@ impl Segments {
         }
         self.active = Some(active.reuse_lists(std::mem::take(&mut self.spare_points)));
         self.needs_roll = false;
+    }
+
+    /// A follower has copied so many bytes of its leader's records into the active segment.
+    pub fn on_records_copied(&mut self, bytes: u64) {
+        if self.active().is_some_and(|active| active.is_reserved) {
+            self.reserved_bytes += bytes;
+        }
+    }
+
+    /// Bytes of copied records that have gone into the reserve since the last regular segment.
+    pub fn reserved_bytes(&self) -> u64 {
+        self.reserved_bytes
+    }
+
+    /// Begins the next footer if one is due. `is_durable`: all commits of that segment are flushed.
+    pub fn advance_footer(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_>,
+        is_durable: impl Fn(&SealedSegment) -> bool,
+    ) {
+        self.footers.advance(common, io, &mut self.sealed, is_durable);
+    }
+
+    pub fn on_footer_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) {
+        self.footers.on_done(common, io, &mut self.sealed, done);
+    }
+
+    pub fn is_writing_footer(&self, sequence: u64) -> bool {
+        self.footers.is_writing(sequence)
+    }
+
+    /// Stores the cleaner's view of the sealed segments with these indexes.
+    pub fn set_cleaning(&mut self, indexes: Range<usize>, state: CleaningState) {
+        for sealed in self.sealed.range_mut(indexes) {
+            sealed.cleaning = state;
+        }
+    }
+
+    pub fn remove_sealed(&mut self, index: usize) -> SealedSegment {
+        self.sealed.remove(index).expect("the index of a segment")
+    }
+
+    /// Adds a rewritten segment, in the place of those that it replaces.
+    pub fn insert_sealed(&mut self, index: usize, sealed: SealedSegment) {
+        self.sealed.insert(index, sealed);
     }
 
     /// Forgets all segments, whose files the log closes.

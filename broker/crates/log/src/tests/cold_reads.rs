@@ -344,14 +344,14 @@ fn departed_consumers_stay_within_the_limit_and_give_their_memory_back() {
 fn segment_ends_when_its_index_is_full_and_later_ones_are_sized_for_theirs() {
     let config = LogConfig { segment_bytes: 16 << 20, segment_bytes_first: 16 << 20, ..uncached() };
     let mut rig = scattered(config, 2_000, 130_000, 8);
-    assert_eq!(rig.log.segments.sealed[0].point_count(), 125_000);
+    assert_eq!(rig.log.segments.sealed()[0].point_count(), 125_000);
     assert_eq!(rig.log.counters().footers_written, 1);
 
     rig.log.common.config.segment_bytes_first = 1 << 20;
     rig.log.segments.preparer.take_ready().unwrap();
     rig.log.begin_preparation();
     rig.pass(0);
-    assert!(rig.log.segments.preparer.file_bytes() < rig.log.segments.sealed[0].written_bytes());
+    assert!(rig.log.segments.preparer.file_bytes() < rig.log.segments.sealed()[0].written_bytes());
 }
 
 #[test]

@@ -152,7 +152,7 @@ impl Log {
             })
         };
 
-        let sealed = self.segments.sealed.iter();
+        let sealed = self.segments.sealed().iter();
         let ends: Vec<Lsn> = sealed
             .filter(|sealed| {
                 sealed.parts.iter().any(|part| is_evictable(part.partition, part.next))

@@ -54,7 +54,11 @@ impl Log {
         if partitions.is_empty() {
             return;
         }
-        let Some(index) = self.bucket_index(io.now.monotonic) else { return };
+        let Some(index) =
+            self.bucket_reads.index(&self.common.config, &self.tail, io.now.monotonic)
+        else {
+            return;
+        };
 
         let steps = self.tail.upkeep.clock_steps.clone();
         self.tier.expiry.search = Some(Job::new(async move {

@@ -11,7 +11,6 @@
 //! | `uploader` | which upload is due, and its way to the lane checkpoint; the cut of a restore point |
 //! | `scan` | reads the log into packs |
 //! | `eviction` | the local starts, and what the cleaner must keep for the bucket |
-//! | `shelf`, `search` | reads and lookups below the local start |
 //! | `expiry` | retention below the local start |
 //! | `rewind` | uploads the local records again after a loss of objects |
 //! | `restore` | makes segments from a restore point |
@@ -23,29 +22,24 @@ mod expiry;
 mod restore;
 mod rewind;
 mod scan;
-mod search;
-mod shelf;
+
 mod uploader;
 
 use std::fmt;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_history::{Bucket, Index};
-use corelog_protocol::ids::{ClusterId, Lsn, Offset, PartitionId};
+use corelog_history::Bucket;
+use corelog_protocol::ids::{ClusterId, Lsn, PartitionId};
 pub use eviction::BucketNeeds;
 use expiry::Expiry;
 pub use restore::{LaneRestore, RestoreTarget, RestoredFile};
-use search::Searches;
-use shelf::Shelf;
 pub use uploader::CutProgress;
 use uploader::Uploader;
 
 use crate::Log;
-use crate::step::{Io, LogEvent};
-
-/// How long a failed read is reported, and how long an unused index stays cached.
-const READ_MEMORY: Nanos = Nanos::from_secs(60);
+use crate::read::ReadFailure;
+use crate::step::Io;
 
 /// The bucket, as the metadata allows a log to use it.
 #[derive(Clone, Debug)]
@@ -111,22 +105,11 @@ impl fmt::Display for UploadFailure {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReadFailure {
-    pub partition: PartitionId,
-    pub offset: Offset,
-    pub error: BucketError,
-}
-
 #[derive(Debug, Default)]
 pub struct Tier {
     uploader: Uploader,
     expiry: Expiry,
-    shelf: Shelf,
-    searches: Searches,
-    /// The index of the last read, with the time of that read. It keeps the cache of tables and pages.
-    index: Option<(Index, Monotonic)>,
-    read_failure: Option<(ReadFailure, Monotonic)>,
+
     /// LSN of a lane checkpoint whose local starts wait for its commit.
     uncommitted_eviction: Option<Lsn>,
     /// A follower's disk is full, so the leader evicts early.
@@ -136,10 +119,7 @@ pub struct Tier {
 impl Tier {
     /// When [`Log::on_bucket`] has something to do, if only time passes. All else can wait for a tick.
     pub fn deadline(&self) -> Option<Monotonic> {
-        match (self.uploader.deadline(), self.shelf.deadline()) {
-            (Some(upload), Some(release)) => Some(upload.min(release)),
-            (upload, release) => upload.or(release),
-        }
+        self.uploader.deadline()
     }
 }
 
@@ -162,7 +142,7 @@ impl Log {
 
     /// The bucket has answered an order, or has a free turn or memory. Continues all work that waits for it.
     pub fn on_bucket(&mut self, io: &mut Io<'_>) {
-        if self.common.config.bucket.is_none() || !self.is_recovered {
+        if self.common.config.bucket.is_none() || !self.lifecycle.is_recovered() {
             return;
         }
         self.advance_bucket_reads(io.now.monotonic);
@@ -173,55 +153,16 @@ impl Log {
     /// Runs after every event of the log, so it looks at the reads only when their deadline has come.
     pub(crate) fn advance_tier(&mut self, io: &mut Io<'_>) {
         let now = io.now.monotonic;
-        if self.tier.shelf.deadline().is_some_and(|deadline| deadline <= now) {
+        if self.bucket_reads.deadline().is_some_and(|deadline| deadline <= now) {
             self.advance_bucket_reads(now);
         }
 
         self.follow_upload_term();
-        if self.is_closing() {
+        if self.lifecycle.is_closing() {
             self.on_bucket(io);
         } else if self.tier.uploader.may_advance(now) {
             self.advance_uploader(io);
         }
-    }
-
-    fn advance_bucket_reads(&mut self, now: Monotonic) {
-        let is_closing = self.is_closing();
-        let Tier { shelf, searches, index, read_failure, .. } = &mut self.tier;
-        let mut on_failure = |failure| *read_failure = Some((failure, now));
-
-        let mut has_ended = shelf.advance(now, &mut on_failure);
-        has_ended |= searches.advance(now, &mut on_failure);
-        if is_closing {
-            has_ended |= shelf.is_loading() || searches.is_searching();
-            (*shelf, *searches) = Default::default();
-        }
-        if has_ended {
-            self.common.events.push_back(LogEvent::ReadRoom);
-        }
-
-        index.take_if(|(_, used_at)| now >= *used_at + READ_MEMORY);
-        read_failure.take_if(|(_, failed_at)| now >= *failed_at + READ_MEMORY);
-    }
-
-    /// The history under the latest root, for a read. `None` if the log has no bucket, or is closing.
-    fn bucket_index(&mut self, now: Monotonic) -> Option<Index> {
-        let config = &self.common.config;
-        let bucket = config.bucket.as_ref().filter(|_| !self.is_closing())?.bucket.clone();
-        let image = self.tail.upkeep.tier.as_ref()?;
-        let (folder, root) = (image.folder(config.lane), image.root?);
-
-        let index = match &self.tier.index {
-            Some((earlier, _)) => earlier.with_root(bucket, folder, root),
-            None => Index::new(bucket, folder, root, config.read_bytes_max / 2),
-        };
-        self.tier.index = Some((index.clone(), now));
-        Some(index)
-    }
-
-    /// The first offset of a partition that is read from the disk.
-    pub fn disk_start(&self, partition: PartitionId) -> Option<Offset> {
-        self.partitions.get(partition).map(|partition| partition.disk_start())
     }
 
     /// `None` if the lane has never had a bucket.
@@ -235,7 +176,7 @@ impl Log {
             backup_bytes: image.backup.bytes,
             evicted_partitions: evicted.count() as u32,
             upload_failure: self.tier.uploader.failure().cloned(),
-            read_failure: self.tier.read_failure.as_ref().map(|(failure, _)| failure.clone()),
+            read_failure: self.bucket_reads.failure().cloned(),
         })
     }
 
@@ -247,9 +188,9 @@ impl Log {
             (u128::from(bytes) * u128::from(left) / u128::from(all)) as u64
         };
 
-        let sealed = self.segments.sealed.iter().rev();
+        let sealed = self.segments.sealed().iter().rev();
         let sealed = sealed.take_while(|sealed| sealed.end_lsn > from || sealed.is_empty());
-        let active = self.segments.active.as_ref().filter(|active| active.has_batches());
+        let active = self.segments.active().filter(|active| active.has_batches());
         sealed
             .map(|sealed| share(sealed.first_lsn, sealed.end_lsn, sealed.batch_bytes))
             .sum::<u64>()

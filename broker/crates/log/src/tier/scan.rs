@@ -300,7 +300,7 @@ impl Scan {
             return;
         }
 
-        let segments = &*cx.segments;
+        let segments = cx.segments;
         let firsts = segments.sealed_with_entries().map(|sealed| sealed.first_lsn);
         let next_segment = firsts.chain(segments.active_first_lsn()).find(|first| *first > lsn);
         let is_file_lost = segments.sealed_with(lsn).is_none();

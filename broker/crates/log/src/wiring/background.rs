@@ -6,7 +6,7 @@ use crate::step::Purpose;
 impl Log {
     /// Whether appends wait for the next segment.
     pub fn is_roll_waiting(&self) -> bool {
-        self.segments.needs_roll && self.refused.needs_segment()
+        self.segments.needs_roll() && self.refused.needs_segment()
     }
 
     /// Whether a write of zeros is in flight.
@@ -19,13 +19,8 @@ impl Log {
         self.common.purposes().any(|purpose| match purpose {
             Purpose::Rewrite | Purpose::Removal => true,
             Purpose::Read(read) | Purpose::Gather(read, _) => {
-                self.upkeep.compactor.is_scanning()
-                    || self
-                        .upkeep
-                        .cleaner
-                        .rewrite
-                        .as_ref()
-                        .is_some_and(|rewrite| rewrite.is_reading(read))
+                self.compactor.is_scanning()
+                    || self.cleaner.rewrite.as_ref().is_some_and(|rewrite| rewrite.is_reading(read))
             }
             _ => false,
         })

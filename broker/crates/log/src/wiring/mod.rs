@@ -5,3 +5,5 @@ pub mod lane_log;
 pub mod reads;
 pub mod replica;
 pub mod upkeep;
+
+pub mod repair;

@@ -1,22 +1,20 @@
-//! Serves the log's entries, to consumers and to other replicas, and repairs those that are corrupt.
+//! Serves the log's entries to consumers and to other replicas: from memory, the disk or the bucket.
 
 use corelog_base::io::disk::DiskDone;
-use corelog_base::io::memory::{Memory, Piece};
-use corelog_base::limits::FRAME_BYTES_HARD;
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::Monotonic;
 use corelog_history::entries;
 use corelog_protocol::batch::BatchFlags;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+use corelog_protocol::message::AbortedRange;
 
+use crate::Log;
 use crate::compact::Compactor;
-use crate::format::name;
-use crate::read::{ColdFetch, Prefetch, ReadContext, ReadOutcome, Reads, TimestampFilter, is_cold};
-use crate::repair::damage::GapState;
-use crate::repair::scrub::SCRUB_READ_BYTES;
-use crate::repair::{Repair, RepairContext};
+use crate::read::{
+    BucketReads, ColdFetch, Prefetch, ReadContext, ReadOutcome, Reads, TimestampFilter, is_cold,
+};
 use crate::step::{Io, LaneRead, LogEvent, Lookup, Read, ReadId};
-use crate::store::segment::{IndexLocation, SealedSegment};
-use crate::{Log, State};
 
 impl Log {
     /// The reads, the compactor as one of their users, and the parts of the log that they need.
@@ -24,17 +22,27 @@ impl Log {
         &'a mut self,
         io: &'a mut Io<'i>,
     ) -> (&'a mut Reads, &'a mut Compactor, ReadContext<'a, 'i>) {
-        let is_closing = self.is_closing();
+        let is_closing = self.lifecycle.is_closing();
         let cx = ReadContext {
             io,
             common: &mut self.common,
             tail: &self.tail,
             writer: &self.writer,
-            segments: &mut self.segments,
+            segments: &self.segments,
             partitions: &self.partitions,
             is_closing,
         };
-        (&mut self.reads, &mut self.upkeep.compactor, cx)
+        (&mut self.reads, &mut self.compactor, cx)
+    }
+
+    fn reading_bucket<'a, 'i>(
+        &'a mut self,
+        io: &'a mut Io<'i>,
+    ) -> (&'a mut BucketReads, ReadContext<'a, 'i>) {
+        let Self { common, tail, writer, segments, partitions, .. } = self;
+        let is_closing = self.lifecycle.is_closing();
+        let cx = ReadContext { io, common, tail, writer, segments, partitions, is_closing };
+        (&mut self.bucket_reads, cx)
     }
 
     /// Reads whole batches of a partition, from the one that contains `offset`: about `bytes_max` bytes, and at least
@@ -47,14 +55,15 @@ impl Log {
         bytes_max: u32,
         pieces: &mut Vec<Piece>,
     ) -> Read {
-        if !self.is_recovered {
+        if !self.lifecycle.is_recovered() {
             return Read::Failed;
         }
         let Some(at) = self.partitions.find_existing(partition, partition_at) else {
             return Read::UnknownPartition;
         };
         if self.partitions.list[at as usize].is_in_bucket(offset) {
-            return self.read_bucket(io, at, offset, bytes_max, pieces);
+            let (bucket_reads, mut cx) = self.reading_bucket(io);
+            return bucket_reads.read(&mut cx, at, offset, bytes_max, pieces);
         }
         let (reads, _, mut cx) = self.reading(io);
         reads.read_partition(&mut cx, at, offset, bytes_max, pieces)
@@ -63,7 +72,7 @@ impl Log {
     /// True if a fetch gets the batch with this offset through [`Self::prefetch`].
     pub fn is_cold(&self, (partition, partition_at): (PartitionId, u32), offset: Offset) -> bool {
         // Only a running log has the ticks at which unused batches expire.
-        let is_running = self.state == State::Running && self.common.failure.is_none();
+        let is_running = self.lifecycle.is_running() && self.common.failure.is_none();
         let at = self.partitions.find_existing(partition, partition_at);
         is_running && at.is_some_and(|at| is_cold(&self.partitions.list[at as usize], offset))
     }
@@ -111,13 +120,14 @@ impl Log {
         start: Offset,
         time: i64,
     ) -> Lookup {
-        if !self.is_recovered || self.is_closing() {
+        if !self.lifecycle.is_recovered() || self.lifecycle.is_closing() {
             return Lookup::Failed;
         }
         let Some(at) = self.partitions.find_existing(partition, 0) else {
             return Lookup::UnknownPartition;
         };
-        let in_bucket = self.find_time_in_bucket(io, at, start, time);
+        let (bucket_reads, cx) = self.reading_bucket(io);
+        let in_bucket = bucket_reads.find_time(&cx, at, start, time);
         if in_bucket != Lookup::Found(None) {
             return in_bucket;
         }
@@ -129,13 +139,14 @@ impl Log {
     /// Finds an offset below which no record passes the filter, by the index alone. The caller reads on from there, and
     /// checks the records. `Found(None)`: no record passes.
     pub fn skip_by_timestamp(&mut self, io: &mut Io<'_>, mut filter: TimestampFilter) -> Lookup {
-        if !self.is_recovered || self.is_closing() {
+        if !self.lifecycle.is_recovered() || self.lifecycle.is_closing() {
             return Lookup::Failed;
         }
         let Some(at) = self.partitions.find_existing(filter.partition, 0) else {
             return Lookup::UnknownPartition;
         };
-        let in_bucket = self.skip_in_bucket(io, at, &filter);
+        let (bucket_reads, cx) = self.reading_bucket(io);
+        let in_bucket = bucket_reads.skip_by_timestamp(&cx, at, &filter);
         if in_bucket != Lookup::Found(None) {
             return in_bucket;
         }
@@ -155,7 +166,7 @@ impl Log {
         bytes_max: u32,
         pieces: &mut Vec<Piece>,
     ) -> LaneRead {
-        if !self.is_recovered || self.is_closing() {
+        if !self.lifecycle.is_recovered() || self.lifecycle.is_closing() {
             return LaneRead::Failed;
         }
         let (reads, _, mut cx) = self.reading(io);
@@ -165,7 +176,7 @@ impl Log {
     /// Reads one entry for a replica that has lost it, even if the entries in front of it are unreadable here. Answers as
     /// [`Self::read_lane`]. The receiver verifies that it is the right entry.
     pub fn read_entry(&mut self, io: &mut Io<'_>, lsn: Lsn, pieces: &mut Vec<Piece>) -> LaneRead {
-        if !self.is_recovered || self.is_closing() {
+        if !self.lifecycle.is_recovered() || self.lifecycle.is_closing() {
             return LaneRead::Failed;
         }
         let (reads, _, mut cx) = self.reading(io);
@@ -175,7 +186,7 @@ impl Log {
     /// Reads the checkpoint at the beginning of the log, as a snapshot for a follower that is further behind. Answers as
     /// [`Self::read_lane`], with one entry. `from` and `end` are the first LSN of the log.
     pub fn read_snapshot(&mut self, io: &mut Io<'_>) -> LaneRead {
-        if !self.is_recovered || self.is_closing() {
+        if !self.lifecycle.is_recovered() || self.lifecycle.is_closing() {
             return LaneRead::Failed;
         }
         let (reads, _, mut cx) = self.reading(io);
@@ -224,197 +235,55 @@ impl Log {
                 self.damage.locate(&self.common, &self.segments, &self.tail, sequence);
             }
             Some(ReadOutcome::Lane { read, from, answer, pieces }) => {
-                // The cleaner, the scrub, uploads and replication all read the lane. Only the last one is the shard's business.
-                let (cleaner, mut cx) = self.cleaning(io);
-                if let Some(rewrite) =
-                    cleaner.rewrite.as_mut().filter(|rewrite| rewrite.is_reading(read))
-                {
-                    rewrite.on_read(&mut cx, answer, &pieces);
-                    for piece in &pieces {
-                        io.memory.release(piece.slot);
-                    }
-                    return;
-                }
-                if let LaneRead::Unreadable { lsn, .. } = answer {
-                    self.damage.on_corrupt(&mut self.common, &self.segments, lsn);
-                }
-                if self.damage.scrub.is_reading(read) {
-                    for piece in pieces {
-                        io.memory.release(piece.slot);
-                    }
-                    self.damage.scrub.on_read(
-                        &mut self.common,
-                        &self.segments,
-                        answer,
-                        io.now.monotonic,
-                    );
-                } else if let Some(pieces) = self.on_scan_read(io, read, answer, pieces) {
-                    let event = LogEvent::LaneReadDone { read, from, answer, pieces };
-                    self.common.events.push_back(event);
-                }
+                self.on_lane_read(io, read, from, answer, pieces);
             }
         }
     }
 
-    /// Orders the next read of the scrub if it is time.
-    pub(crate) fn advance_scrub(&mut self, io: &mut Io<'_>) {
-        let now = io.now.monotonic;
-        let due = self.damage.scrub.deadline(&self.common, &self.segments);
-        if due.is_none_or(|due| now < due) {
-            return;
-        }
-        let next = self.damage.scrub.next_read(&self.segments, &self.tail, now);
-        let Some(from) = next else { return };
-        let (reads, _, mut cx) = self.reading(io);
-        let read = match reads.read_lane_from_disk(&mut cx, from, SCRUB_READ_BYTES, false) {
-            LaneRead::Waiting(read) => Some(read),
-            _ => None,
-        };
-        self.damage.scrub.on_ordered(read, now);
+    pub(crate) fn advance_bucket_reads(&mut self, now: Monotonic) {
+        self.bucket_reads.advance(&mut self.common, now, self.lifecycle.is_closing());
     }
 
-    /// True while the log searches for a corrupt entry that a reader has met.
-    pub fn is_locating_damage(&self) -> bool {
-        self.damage.scrub.is_searching()
+    /// The first offset of a partition that is read from the disk.
+    pub fn disk_start(&self, partition: PartitionId) -> Option<Offset> {
+        self.partitions.get(partition).map(|partition| partition.disk_start())
     }
 
-    /// True if a durable entry was found to be unreadable since the start.
-    pub fn is_damaged(&self) -> bool {
-        !self.damage.corrupt.is_empty()
-    }
-
-    /// Lanes with one copy: recovery has found durable entries missing or corrupt in a segment that still exists.
-    pub fn has_incomplete_segment(&self) -> bool {
-        let is_incomplete =
-            |sealed: &SealedSegment| matches!(sealed.index_location, IndexLocation::Incomplete);
-        self.segments.sealed.iter().any(is_incomplete)
-    }
-
-    /// `None` if the entry is not known to be corrupt. Else whether a repair may still succeed.
-    pub fn corruption_at(&self, lsn: Lsn) -> Option<bool> {
-        self.damage.corrupt.get(&lsn).copied()
-    }
-
-    /// True while entries are missing that another replica may have.
-    pub fn is_repairing(&self) -> bool {
-        let has_corrupt = self.damage.next_repairable().is_some();
-        match self.state {
-            State::Dormant => self.damage.gap != GapState::None || has_corrupt,
-            State::Running => has_corrupt,
-            _ => false,
-        }
-    }
-
-    /// The missing entry that the repair waits for, and its header if that is readable.
-    pub fn missing_entry(&self) -> Option<(Lsn, Option<EntryHeader>)> {
-        let in_rewrite =
-            self.upkeep.cleaner.rewrite.as_ref().and_then(|rewrite| rewrite.missing_entry());
-        in_rewrite.map(|lsn| (lsn, None)).or_else(|| self.damage.repair.as_ref()?.missing_entry())
-    }
-
-    /// An entry of the commit that is being rebuilt, which readers cannot reach yet: the whole entry, or only its header
-    /// if the body is lost.
-    pub fn salvaged_entry(
+    /// Whether only the bucket has the record at this offset. `partition_at`: see [`Self::partition_at`].
+    #[inline]
+    pub fn is_in_bucket(
         &self,
-        memory: &dyn Memory,
-        lsn: Lsn,
-    ) -> Option<Result<Vec<u8>, EntryHeader>> {
-        self.damage.repair.as_ref()?.salvaged_entry(memory, lsn)
+        (partition, partition_at): (PartitionId, u32),
+        offset: Offset,
+    ) -> bool {
+        self.tail.upkeep.tier.is_some() && {
+            let at = self.partitions.find_existing(partition, partition_at);
+            at.is_some_and(|at| self.partitions.list[at as usize].is_in_bucket(offset))
+        }
     }
 
-    /// Path of the segment that is being repaired, below the data directory.
-    pub fn repair_file(&self) -> Option<Box<str>> {
-        let in_place = self.damage.repair.as_ref().map(|repair| repair.target().sequence);
-        let by_rewrite = self.damage.needs_rewrite.map(|(lsn, _)| self.segments.sequence_of(lsn));
-        Some(self.file_name(in_place.or(by_rewrite)?))
+    /// Whether this offset was loaded before, and its reader came too late. Such a reader has to wait for the next load.
+    pub fn has_missed_load(&self, partition: PartitionId, offset: Offset) -> bool {
+        self.bucket_reads.has_missed_load(partition, offset)
     }
 
-    /// Path of a segment file, below the data directory.
-    pub fn file_name(&self, sequence: u64) -> Box<str> {
-        name::segment(self.common.config.directory, self.common.config.lane, sequence).path
+    /// The aborted transaction to which a batch belongs. The batch must have been read in this step. `head`: its beginning.
+    pub fn aborted_range(
+        &self,
+        partition: PartitionId,
+        offset: Offset,
+        head: &[u8],
+    ) -> Option<AbortedRange> {
+        if !BatchFlags::of(head).is_transactional() {
+            return None;
+        }
+        let in_lane = self.tail.transactions.aborted_range(partition, offset, head);
+        in_lane.or_else(|| self.bucket_reads.aborted_range(partition, offset, head))
     }
 
-    pub(crate) fn advance_repair(&mut self, io: &mut Io<'_>) {
-        if !matches!(self.state, State::Dormant | State::Running) {
-            return;
-        }
-        let is_dormant = self.state == State::Dormant;
-        let (common, reads) = (&mut self.common, &mut self.reads);
-        let cx = &mut RepairContext { io, common, reads };
-        self.damage.advance_repair(cx, &self.segments, &self.tail, is_dormant);
-    }
-
-    pub(crate) fn on_repair_done(&mut self, io: &mut Io<'_>, done: &DiskDone) {
-        let is_closing = self.is_closing();
-        let (common, reads) = (&mut self.common, &mut self.reads);
-        let cx = &mut RepairContext { io, common, reads };
-        self.damage.on_repair_done(cx, &self.tail, done, is_closing);
-    }
-
-    /// Supplies the missing entry from another replica. Returns false if it is not the entry that was here.
-    pub fn fill_missing(&mut self, io: &mut Io<'_>, entry: Piece) -> bool {
-        if self.is_closing() {
-            return false;
-        }
-        if let Some(rewrite) = self.upkeep.cleaner.waiting_repair() {
-            let is_filled = rewrite.fill_missing(&self.tail.epochs, io.memory.piece(entry));
-            self.advance(io);
-            return is_filled;
-        }
-        let (common, reads) = (&mut self.common, &mut self.reads);
-        let cx = &mut RepairContext { io, common, reads };
-        let change =
-            |repair: &mut Repair, cx: &mut RepairContext<'_, '_>| repair.fill_missing(cx, entry);
-        let Some(is_filled) = self.damage.continue_repair(cx, &self.tail, change) else {
-            return false;
-        };
-        self.advance(io);
-        is_filled
-    }
-
-    /// Marks the missing entry as lost, since no replica has it. `header`: its header, if another replica still has
-    /// that. Returns false if the mark has no room or no header is known: then the range stays as it is.
-    pub fn mark_lost(&mut self, io: &mut Io<'_>, header: Option<EntryHeader>) -> bool {
-        if self.is_closing() {
-            return false;
-        }
-        if let Some(rewrite) = self.upkeep.cleaner.waiting_repair() {
-            let is_marked = header
-                .and_then(lost_entry)
-                .is_some_and(|entry| rewrite.fill_missing(&self.tail.epochs, &entry));
-            if !is_marked {
-                rewrite.discard();
-            }
-            self.advance(io);
-            return is_marked;
-        }
-        let (common, reads) = (&mut self.common, &mut self.reads);
-        let cx = &mut RepairContext { io, common, reads };
-        let change =
-            |repair: &mut Repair, cx: &mut RepairContext<'_, '_>| repair.mark_lost(cx, header);
-        let Some(is_marked) = self.damage.continue_repair(cx, &self.tail, change) else {
-            return false;
-        };
-        self.advance(io);
-        is_marked
-    }
-
-    /// Gives up the missing entry, which may never have been committed, or which other replicas have in another version.
-    pub fn give_up_missing(&mut self, io: &mut Io<'_>) {
-        if let Some(rewrite) = self.upkeep.cleaner.waiting_repair() {
-            rewrite.discard();
-        }
-        let is_closing = self.is_closing();
-        let (common, reads) = (&mut self.common, &mut self.reads);
-        let cx = &mut RepairContext { io, common, reads };
-        let given_up = match is_closing {
-            true => None,
-            false => self.damage.continue_repair(cx, &self.tail, |repair, _| repair.give_up()),
-        };
-        if given_up.is_none() {
-            self.damage.abandon_repair(io.memory);
-        }
-        self.advance(io);
+    /// False if [`Self::aborted_range`] finds nothing in this partition.
+    pub fn has_aborted(&self, partition: PartitionId) -> bool {
+        self.tail.transactions.has_aborted(partition) || self.bucket_reads.has_aborted(partition)
     }
 }
 
@@ -437,12 +306,4 @@ fn refuse_if_evicted(cx: &mut ReadContext<'_, '_>, id: ReadId) {
             pieces.drain(..).for_each(|piece| cx.io.memory.release(piece.slot));
         }
     }
-}
-
-/// The entry that stands for a lost one with this header.
-fn lost_entry(header: EntryHeader) -> Option<Vec<u8>> {
-    let len = Some(header.body_len as usize).filter(|len| *len <= FRAME_BYTES_HARD)?;
-    let mut entry = header.encode().to_vec();
-    entry.resize(header.entry_bytes(), 0);
-    header.write_lost_body(&mut entry[ENTRY_HEADER_BYTES..][..len]).then_some(entry)
 }

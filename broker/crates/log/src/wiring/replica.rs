@@ -27,15 +27,17 @@ use corelog_protocol::entry::{
 };
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, Position};
 
+use crate::Log;
 use crate::format::producers::KnownBatch;
 use crate::format::{COMMITS_START, checkpoint, epoch_start, is_possible, log_start};
 use crate::retention::Retainer;
 use crate::state::partitions::Partitions;
 use crate::state::producers::ProducerInfo;
 use crate::state::snapshot::LaneSnapshot;
-use crate::step::{AppendError, Appended, Body, Common, CopyError, Io, LogEvent, LogFailure};
+use crate::step::{
+    AppendError, Appended, Body, Common, CopyError, Io, LogEvent, LogFailure, Phase,
+};
 use crate::store::reserve::ReserveAccess;
-use crate::{Log, State};
 
 /// Bytes of the leader's records that may go into reserved disk space. That covers what a leader had appended before it
 /// learned that the follower's disk is full. A follower that misses more leaves the reserve to other lanes.
@@ -132,7 +134,7 @@ impl Log {
 
     /// Opens a dormant log where it ends. [`LogEvent::Resumed`] is sent when that is durable.
     pub fn resume(&mut self, io: &mut Io<'_>, resume: Resume) {
-        assert_eq!(self.state, State::Dormant);
+        assert_eq!(self.lifecycle.phase(), Phase::Dormant);
         assert_eq!(resume.at, self.tail.next_lsn);
         assert!(resume.accepted >= self.replica.accepted);
         self.damage.abandon_repair(io.memory);
@@ -141,7 +143,7 @@ impl Log {
     }
 
     fn continue_at(&mut self, resume: Resume) {
-        self.state = State::Resuming;
+        self.lifecycle.become_resuming();
         self.replica.accepted = resume.accepted;
         self.replica.unreplaced = resume.unreplaced.filter(|bound| bound.end > resume.at);
         self.begin_preparation();
@@ -170,23 +172,15 @@ impl Log {
                 return;
             }
         }
-        self.announce_recovered(true);
-        self.state = State::Dormant;
+        self.lifecycle.become_dormant(&mut self.common);
     }
 
     /// Reports that the log continues, if the first commit of its new segment is durable.
     pub(crate) fn complete_resume(&mut self) {
-        let active = self.segments.active.as_ref();
+        let active = self.segments.active();
         let is_begun = active.is_some_and(|active| active.durable_position > COMMITS_START);
-        if self.state == State::Resuming && is_begun {
-            match &mut self.report {
-                Some(report) => {
-                    report.resumed = true;
-                    self.announce_recovered(true);
-                }
-                None => self.common.events.push_back(LogEvent::Resumed),
-            }
-            self.state = State::Running;
+        if self.lifecycle.phase() == Phase::Resuming && is_begun {
+            self.lifecycle.announce_resumed(&mut self.common);
         }
     }
 
@@ -203,7 +197,7 @@ impl Log {
         self.replica.advance_committed(
             &mut self.common,
             &mut self.partitions,
-            &mut self.upkeep.retention,
+            &mut self.retention,
             end,
         );
         self.tail.transactions.on_committed(end);
@@ -250,7 +244,7 @@ impl Log {
     pub fn begin_epoch(&mut self, io: &mut Io<'_>, epoch: Epoch) -> Result<Appended, AppendError> {
         assert!(self.common.config.replicated);
         match self.check_open() {
-            Err(AppendError::Recovering) if self.state == State::Running => {}
+            Err(AppendError::Recovering) if self.lifecycle.is_running() => {}
             Err(error) => return Err(error),
             Ok(()) => unreachable!("an epoch is begun once"),
         }
@@ -329,7 +323,7 @@ impl Log {
 
     /// True if the log is recovered but has begun no segment since the start.
     pub fn is_dormant(&self) -> bool {
-        self.state == State::Dormant
+        self.lifecycle.is_dormant()
     }
 
     /// Highest epoch in which this log may hold entries.
@@ -373,7 +367,7 @@ impl Log {
         // reports as `Recovering`.
         match self.check_open() {
             Ok(()) => return Err(CopyError::Leading),
-            Err(AppendError::Recovering) if self.state == State::Running => {}
+            Err(AppendError::Recovering) if self.lifecycle.is_running() => {}
             Err(error) => return Err(CopyError::Refused(error)),
         }
 
@@ -465,9 +459,8 @@ impl Log {
             _ => self.tail.append_time = header.append_time,
         }
         self.common.counters.entries_copied += 1;
-        let is_reserved = self.segments.active.as_ref().is_some_and(|active| active.is_reserved);
-        if is_reserved && at.is_some() && !is_state {
-            self.segments.reserved_bytes += bytes as u64;
+        if at.is_some() && !is_state {
+            self.segments.on_records_copied(bytes as u64);
         }
 
         self.writer.on_appended(&self.common, io.now.monotonic, true);
@@ -490,7 +483,7 @@ impl Log {
             EntryKind::EpochStart => self.producers.set_count_max(epoch_start::producers_max(body)),
             EntryKind::LogStart => {
                 let starts = log_start::decode(body).into_iter().flatten().collect();
-                self.upkeep.retention.on_appended(&mut self.partitions, header.lsn, starts);
+                self.retention.on_appended(&mut self.partitions, header.lsn, starts);
             }
             EntryKind::LaneCheckpoint => {
                 if let Some(image) = checkpoint::decode(body) {
@@ -514,7 +507,7 @@ impl Log {
         frame_bytes: usize,
     ) -> (ReserveAccess, usize) {
         let bytes = header.entry_bytes();
-        let has_enough = self.segments.reserved_bytes >= COPIES_RESERVED_BYTES_MAX;
+        let has_enough = self.segments.reserved_bytes() >= COPIES_RESERVED_BYTES_MAX;
         match header.kind {
             EntryKind::Batch if !may_use_reserve => (ReserveAccess::None, bytes),
             EntryKind::Batch if is_state => {

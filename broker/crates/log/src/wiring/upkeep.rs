@@ -9,11 +9,11 @@ use corelog_protocol::entry::{EntryKind, entry_bytes};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use crate::clean::{CleanContext, Cleaner};
-use crate::compact::{Compactor, RoundTime};
+use crate::compact::RoundTime;
 use crate::format::checkpoint::CheckpointImage;
 use crate::format::upkeep::{ClockStep, Tombstones};
 use crate::format::{checkpoint, log_start};
-use crate::retention::{LaneTime, Retainer};
+use crate::retention::LaneTime;
 use crate::state::clock;
 use crate::state::clock::{IDLE_MS_MAX, LaneClock};
 use crate::state::partitions::Partition;
@@ -22,16 +22,13 @@ use crate::step::{Io, LogSpace, NO_PARTITION, PartitionBytes, Thinning};
 use crate::store::reserve::ReserveAccess;
 use crate::store::segment::SealedSegment;
 use crate::write::append::EntrySpec;
-use crate::{Log, State, compact};
+use crate::{Log, compact};
 
 /// Ticks between two lane checkpoints, at least, unless the clock jumps.
 const CHECKPOINT_TICKS: u64 = 3;
 
 #[derive(Debug, Default)]
 pub struct Upkeep {
-    pub retention: Retainer,
-    pub compactor: Compactor,
-    pub cleaner: Cleaner,
     tick_at: Monotonic,
     /// LSN of a committed lane checkpoint that this follower had no room to copy.
     adopted_end: Lsn,
@@ -57,26 +54,17 @@ impl Upkeep {
     pub fn tick_before(&mut self, at: Monotonic) {
         self.tick_at = self.tick_at.min(at);
     }
-
-    pub fn deadline(&self) -> Monotonic {
-        let jobs = self.cleaner.deadline().into_iter().chain(self.compactor.deadline());
-        jobs.fold(self.next_tick(), Monotonic::min)
-    }
-
-    fn next_tick(&self) -> Monotonic {
-        if self.retention.wants_tick() { Monotonic(0) } else { self.tick_at }
-    }
 }
 
 impl Log {
     /// Thins a partition from now on, or no longer.
     pub fn set_thinning(&mut self, partition: PartitionId, policy: Option<Thinning>) {
-        self.upkeep.compactor.set_policy(partition, policy);
+        self.compactor.set_policy(partition, policy);
     }
 
     /// The leader has listed so many further records of a partition as removed jobs. A round begins when that repays its scan.
     pub fn on_jobs_removed(&mut self, partition: PartitionId, records: u64) {
-        self.upkeep.compactor.on_jobs_removed(partition, records);
+        self.compactor.on_jobs_removed(partition, records);
     }
 
     /// Moves a partition's log start to `offset`, at most to the high watermark. [`crate::LogEvent::LogStartMoved`]
@@ -93,7 +81,7 @@ impl Log {
         if let Some(partition) =
             self.partitions.get(partition).filter(|_| self.replica.epoch_started)
         {
-            self.upkeep.retention.request(partition, offset);
+            self.retention.request(partition, offset);
         }
     }
 
@@ -141,9 +129,9 @@ impl Log {
 
     /// Pauses or resumes rewrites and compaction on this replica. Log starts still move.
     pub fn pause_cleaning(&mut self, is_paused: bool) {
-        self.upkeep.cleaner.is_paused = is_paused;
+        self.cleaner.is_paused = is_paused;
         if is_paused {
-            self.upkeep.compactor.cancel_scan(&mut self.reads);
+            self.compactor.cancel_scan(&mut self.reads);
         }
     }
 
@@ -163,7 +151,7 @@ impl Log {
     }
 
     pub fn has_compaction(&self) -> bool {
-        self.upkeep.compactor.has_partitions() || !self.tail.upkeep.compactions.is_empty()
+        self.compactor.has_partitions() || !self.tail.upkeep.compactions.is_empty()
     }
 
     /// The round of compaction up to which deleted values have left this disk. A round is named by the end LSN of its
@@ -171,12 +159,12 @@ impl Log {
     pub fn purged_round(&self) -> Option<Lsn> {
         let mut points = self.tail.upkeep.compactions.iter();
         let is_awaited = points.any(|point| matches!(point.tombstones, Tombstones::Purging { .. }));
-        is_awaited.then(|| Lsn(self.upkeep.compactor.purged_round(&self.tail.upkeep)))
+        is_awaited.then(|| Lsn(self.compactor.purged_round(&self.tail.upkeep)))
     }
 
     /// Tells a leader the lowest [`Self::purged_round`] of its followers, learners included.
     pub fn set_purged_by_followers(&mut self, round: Lsn) {
-        self.upkeep.compactor.purged_by_followers = round.0;
+        self.compactor.purged_by_followers = round.0;
     }
 
     /// Stored bytes of a partition on this replica. `None` if it is unknown or deleted.
@@ -196,18 +184,18 @@ impl Log {
         if partition.expired_end() >= partition.next_offset.0 {
             return 0;
         }
-        let active = self.segments.active.as_ref().and_then(|active| active.active_part(partition));
+        let active = self.segments.active().and_then(|active| active.active_part(partition));
         let in_active = active.map_or(0, |part| {
             partition.expired_share(part.first_offset..part.next_offset, part.bytes)
         });
-        let superseded = self.upkeep.compactor.superseded_bytes(partition.id);
+        let superseded = self.compactor.superseded_bytes(partition.id);
         partition.bytes.saturating_sub(partition.expiry.bytes + in_active + superseded)
     }
 
     /// Bytes that were written to the segments of this log.
     pub fn stored_bytes(&self) -> u64 {
-        let sealed: u64 = self.segments.sealed.iter().map(SealedSegment::written_bytes).sum();
-        sealed + self.segments.active.as_ref().map_or(0, |active| active.position)
+        let sealed: u64 = self.segments.sealed().iter().map(SealedSegment::written_bytes).sum();
+        sealed + self.segments.active().map_or(0, |active| active.position)
     }
 
     /// Disk space of this log, by cause. Takes time in proportion to partitions and segments.
@@ -217,13 +205,10 @@ impl Log {
 
     /// Like [`Self::space`], for a caller that has added up [`Self::live_partitions`] itself.
     pub fn space_with(&self, live: u64) -> LogSpace {
-        let sealed: u64 = self.segments.sealed.iter().map(|sealed| sealed.file_bytes).sum();
-        let (written, size) = self
-            .segments
-            .active
-            .as_ref()
-            .map_or((0, 0), |active| (active.position, active.file_bytes));
-        let cleaner = &self.upkeep.cleaner;
+        let sealed: u64 = self.segments.sealed().iter().map(|sealed| sealed.file_bytes).sum();
+        let (written, size) =
+            self.segments.active().map_or((0, 0), |active| (active.position, active.file_bytes));
+        let cleaner = &self.cleaner;
         LogSpace {
             live,
             dead: (sealed + written + cleaner.removals.bytes()).saturating_sub(live),
@@ -255,22 +240,22 @@ impl Log {
             partitions: &mut self.partitions,
             reads: &mut self.reads,
             damage: &mut self.damage,
-            compactor: &mut self.upkeep.compactor,
-            retention: &self.upkeep.retention,
+            compactor: &mut self.compactor,
+            retention: &self.retention,
         };
-        (&mut self.upkeep.cleaner, cx)
+        (&mut self.cleaner, cx)
     }
 
     pub(crate) fn advance_upkeep(&mut self, io: &mut Io<'_>) {
         let now = io.now.monotonic;
-        if now >= self.upkeep.next_tick() {
-            self.upkeep.retention.on_tick();
+        if now >= self.next_tick() {
+            self.retention.on_tick();
             self.upkeep.tick_at = now + self.common.config.ticks(1);
             self.tick(io);
         }
         let (reads, compactor, mut cx) = self.reading(io);
         let mut has_ended = compactor.advance(reads, &mut cx);
-        if !self.upkeep.cleaner.is_idle() {
+        if !self.cleaner.is_idle() {
             let (cleaner, mut cx) = self.cleaning(io);
             has_ended |= cleaner.advance(&mut cx);
         }
@@ -286,7 +271,7 @@ impl Log {
         cleaner.drop_unused(&mut cx);
         self.segments.count_expired(&mut self.partitions);
         let is_settled = self.settled_end() >= Some(Lsn(self.tail.upkeep.checkpoint_end));
-        let Upkeep { cleaner, compactor, .. } = &mut self.upkeep;
+        let Self { cleaner, compactor, .. } = self;
         if cleaner.rewrite.is_none() {
             let (first, may_scan) = (self.segments.first_lsn(), is_settled && !cleaner.is_paused);
             compactor.on_tick(
@@ -299,7 +284,7 @@ impl Log {
             self.seal_for_cleaner(io);
         }
         let leads = self.replica.epoch_started && !self.upkeep.are_appends_held;
-        if leads && is_settled && self.state == State::Running && self.common.config.has_topics() {
+        if leads && is_settled && self.lifecycle.is_running() && self.common.config.has_topics() {
             self.decide(io);
         }
         let (cleaner, mut cx) = self.cleaning(io);
@@ -309,8 +294,8 @@ impl Log {
     /// Changes to the next segment early, if the active one has to be rewritten.
     fn seal_for_cleaner(&mut self, io: &mut Io<'_>) {
         let Some(first) = self.segments.active_first_lsn() else { return };
-        let is_strict = self.upkeep.compactor.superseded_in(first..Lsn(u64::MAX)).is_strict;
-        let is_needed = (is_strict || self.is_active_tainted()) && !self.upkeep.cleaner.is_paused
+        let is_strict = self.compactor.superseded_in(first..Lsn(u64::MAX)).is_strict;
+        let is_needed = (is_strict || self.is_active_tainted()) && !self.cleaner.is_paused
             || self.damage.needs_rewrite.is_some_and(|(lsn, _)| lsn >= first);
         let may_roll = self.segments.preparer.has_next() && !self.writer.zero_fill.is_in_flight();
         if is_needed && may_roll && self.writer.has_room(&self.common.config) {
@@ -328,19 +313,19 @@ impl Log {
         let lane_time = LaneTime { now: time, steps: &self.tail.upkeep.clock_steps };
 
         // Log starts go first: they need little room, and do not wait for the time of the next checkpoint.
-        self.upkeep.retention.find_expired(
+        self.retention.find_expired(
             &mut self.common,
             io,
             &self.segments,
             &mut self.partitions,
             lane_time,
         );
-        if let Some(starts) = self.upkeep.retention.due() {
+        if let Some(starts) = self.retention.due() {
             let body = log_start::encode(starts.iter().copied());
             let entry = EntrySpec::own(EntryKind::LogStart, NO_PARTITION, &body);
             let Ok(appended) = self.append_entry(io, entry) else { return };
-            self.upkeep.retention.clear_wanted();
-            self.upkeep.retention.on_appended(&mut self.partitions, appended.lsn, starts);
+            self.retention.clear_wanted();
+            self.retention.on_appended(&mut self.partitions, appended.lsn, starts);
         }
 
         self.yield_upload_to_purges(now);
@@ -367,13 +352,12 @@ impl Log {
             is_crowded: is_crowded(transactions),
             bucket,
         };
-        let points =
-            self.upkeep.compactor.next_points(&self.common.config, image, &self.partitions, at);
+        let points = self.compactor.next_points(&self.common.config, image, &self.partitions, at);
 
         // On a full disk the entry takes reserved space, so it has to free some.
         let is_full = self.segments.preparer.is_full();
         let mut uncovered =
-            self.segments.sealed.iter().filter(|sealed| sealed.end_lsn > image.cleanable_end());
+            self.segments.sealed().iter().filter(|sealed| sealed.end_lsn > image.cleanable_end());
         let is_due = is_urgent
             || uncovered
                 .any(|sealed| !is_full || sealed.expired_bytes > 0 || 2 * sealed.batch_bytes <= sealed.file_bytes)
@@ -381,7 +365,7 @@ impl Log {
             || tier != image.tier
             // Each replica seals its last tainted segment at a time of its own. In the days that an erasure then waits for
             // the bucket, the checkpoints of restore points are enough.
-            || !is_full && self.upkeep.cleaner.erasure.is_some_and(|erasure| !self.is_bucket_erased(erasure.number()))
+            || !is_full && self.cleaner.erasure.is_some_and(|erasure| !self.is_bucket_erased(erasure.number()))
             || !is_full && time.saturating_sub(self.tail.append_time) >= IDLE_MS_MAX;
 
         if is_due && self.may_have_room_for_checkpoint(io) {
@@ -493,7 +477,16 @@ impl Log {
                 starts.push((id, Offset(state.log_start)));
             }
         }
-        self.upkeep.retention.on_appended(&mut self.partitions, lsn, starts);
+        self.retention.on_appended(&mut self.partitions, lsn, starts);
         self.on_tier_image(lsn);
+    }
+
+    pub(crate) fn upkeep_deadline(&self) -> Monotonic {
+        let jobs = self.cleaner.deadline().into_iter().chain(self.compactor.deadline());
+        jobs.fold(self.next_tick(), Monotonic::min)
+    }
+
+    fn next_tick(&self) -> Monotonic {
+        if self.retention.wants_tick() { Monotonic(0) } else { self.upkeep.tick_at }
     }
 }

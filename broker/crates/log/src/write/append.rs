@@ -20,13 +20,13 @@ use crate::format::commit_header::COMMIT_HEADER_BYTES;
 use crate::format::producers::KnownBatch;
 use crate::format::{blocks, checkpoint, epoch_start, log_start};
 use crate::state::partitions::CachedEntry;
-use crate::step::{AppendError, Appended, Body, Io, LogEvent, NO_PARTITION, NewEntry};
+use crate::step::{AppendError, Appended, Body, Io, LogEvent, NO_PARTITION, NewEntry, Phase};
 use crate::store::prepare::{Prepared, ReserveRequest};
 use crate::store::reserve::ReserveAccess;
 use crate::store::segment::{Indexed, states};
 use crate::store::segments::SegmentSizes;
 use crate::wiring::replica::Uncommitted;
-use crate::{Log, State, is_replayed_to_shard};
+use crate::{Log, is_replayed_to_shard};
 
 /// Delay after a roll at which retention checks again. By then the new checkpoint is nearly always durable.
 const LOOK_AFTER_ROLL: Nanos = Nanos::from_millis(10);
@@ -101,16 +101,16 @@ impl Log {
     /// # Errors
     /// The reason why it takes none.
     pub fn check_open(&self) -> Result<(), AppendError> {
-        match self.state {
+        match self.lifecycle.phase() {
             _ if self.common.failure.is_some() => Err(AppendError::Failed),
-            State::New | State::Starting | State::Dormant | State::Resuming => {
+            Phase::New | Phase::Starting | Phase::Dormant | Phase::Resuming => {
                 Err(AppendError::Recovering)
             }
-            State::Stopping | State::Closing | State::Stopped => Err(AppendError::Stopping),
-            State::Running if self.common.config.replicated && !self.replica.epoch_started => {
+            Phase::Stopping | Phase::Closing | Phase::Stopped => Err(AppendError::Stopping),
+            Phase::Running if self.common.config.replicated && !self.replica.epoch_started => {
                 Err(AppendError::Recovering)
             }
-            State::Running => Ok(()),
+            Phase::Running => Ok(()),
         }
     }
 
@@ -247,7 +247,7 @@ impl Log {
         at: Option<u32>,
         start: usize,
     ) {
-        let (Some(commit), Some(active)) = (&mut self.writer.open, &mut self.segments.active)
+        let (Some(commit), Some(active)) = (&mut self.writer.open, self.segments.active_mut())
         else {
             unreachable!("an entry is in a commit, and that in a segment");
         };
@@ -303,7 +303,7 @@ impl Log {
         // At most three passes change something: close a full commit, change the segment, close the commit that the
         // checkpoint has filled.
         for _ in 0..4 {
-            let Some(active) = &self.segments.active else { break };
+            let Some(active) = self.segments.active() else { break };
             let has_next = self.segments.preparer.has_next();
             let is_closed = access == ReserveAccess::None && active.is_reserved;
             if is_closed && !has_next {
@@ -348,7 +348,7 @@ impl Log {
     /// False while an append may have to wait for commits or zeros in flight.
     pub(crate) fn is_writer_ready(&self) -> bool {
         self.writer.has_room(&self.common.config)
-            && !(self.segments.needs_roll && self.writer.zero_fill.is_in_flight())
+            && !(self.segments.needs_roll() && self.writer.zero_fill.is_in_flight())
     }
 
     /// Writes the open commit. The writer must have room.
@@ -359,7 +359,7 @@ impl Log {
     /// Bytes that stay free at the end of a segment while no other one is ready. They are for log start entries: a full
     /// disk can only free itself by retention, which has to append one.
     fn log_start_reserve_bytes(&self) -> u64 {
-        let parts = self.segments.sealed.front().map_or(0, |oldest| oldest.parts.len());
+        let parts = self.segments.sealed().front().map_or(0, |oldest| oldest.parts.len());
         let entry = entry_bytes(log_start::body_bytes(parts)) + COMMIT_HEADER_BYTES;
         2 * blocks(entry as u64)
     }
@@ -372,7 +372,7 @@ impl Log {
         self.writer.unattested = false;
         self.writer.padding_due = None;
         // Acknowledged batches need the record in reserved space too. Otherwise the few blocks there are saved.
-        let has_batches = self.segments.active.as_ref().is_some_and(|active| active.has_batches());
+        let has_batches = self.segments.active().is_some_and(|active| active.has_batches());
         let access =
             if has_batches { ReserveAccess::ActiveSegmentOnly } else { ReserveAccess::None };
         if self.append_entry(io, EntrySpec { access, ..entry }).is_ok() {
@@ -397,7 +397,8 @@ impl Log {
         with: usize,
         access: ReserveAccess,
     ) -> bool {
-        let waits_already = std::mem::replace(&mut self.segments.needs_roll, true);
+        let waits_already = self.segments.needs_roll();
+        self.segments.request_roll();
         if self.writer.zero_fill.is_in_flight() {
             self.common.counters.rolls_waited += u64::from(!waits_already);
             return false;
@@ -450,7 +451,10 @@ impl Log {
 
     /// Begins the first segment after a start. A lane with one copy also starts its epoch there.
     pub(crate) fn advance_start(&mut self, io: &mut Io<'_>) {
-        if self.segments.active.is_some() || self.is_closing() || self.state == State::Dormant {
+        if self.segments.active().is_some()
+            || self.lifecycle.is_closing()
+            || self.lifecycle.is_dormant()
+        {
             return;
         }
         let bytes = self.segment_sizes().reserved(0);
@@ -475,7 +479,7 @@ impl Log {
         let producers_max = self.common.config.producers_max as u32;
         let body = epoch_start::encode(producers_max, before);
         self.partitions.forget_ages();
-        self.upkeep.retention.clear_wanted();
+        self.retention.clear_wanted();
         self.set_purged_by_followers(Lsn(0));
         let entry = EntrySpec::own(EntryKind::EpochStart, NO_PARTITION, &body);
         let appended = self.append_entry(io, entry)?;

@@ -8,9 +8,9 @@
 
 use corelog_base::io::time::Monotonic;
 
+use crate::Log;
 use crate::step::Io;
 use crate::store::reserve::ReserveAccess;
-use crate::{Log, State};
 
 /// The next step towards the last segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,10 +26,10 @@ impl Log {
     pub fn stop_for_restart(&mut self, io: &mut Io<'_>) {
         let first_bytes = self.segment_sizes().min();
         let has_grown =
-            self.segments.active.as_ref().is_some_and(|active| active.file_bytes > first_bytes);
+            self.segments.active().is_some_and(|active| active.file_bytes > first_bytes);
         // A footer would hide known damage from the next recovery.
         let is_intact = !self.is_damaged() && !self.is_locating_damage();
-        if self.state == State::Running && self.common.config.has_topics() && has_grown && is_intact
+        if self.lifecycle.is_running() && self.common.config.has_topics() && has_grown && is_intact
         {
             self.last_segment = LastSegment::Prepare;
         }
@@ -41,15 +41,7 @@ impl Log {
         let is_ready = self.segments.preparer.has_next() && !self.writer.zero_fill.is_in_flight();
         match self.last_segment {
             LastSegment::NotWanted => {}
-            LastSegment::WriteFooters => {
-                let durable_end = self.tail.durable_end;
-                self.segments.advance_footer(
-                    &mut self.common,
-                    io,
-                    durable_end,
-                    &self.writer.pipeline,
-                );
-            }
+            LastSegment::WriteFooters => self.advance_footer(io),
             _ if self.segments.preparer.is_full() => {}
             _ if !is_ready => self.advance_preparer(io),
             LastSegment::Prepare => {

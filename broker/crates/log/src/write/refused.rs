@@ -104,10 +104,10 @@ impl RefusedAppends {
 
     /// True if a segment can take the refused entries now.
     fn has_segment(&self, segments: &Segments) -> bool {
-        segments.active.as_ref().is_some_and(|active| {
+        segments.active().is_some_and(|active| {
             let is_usable =
                 self.uses_reserve || !active.is_reserved || segments.preparer.has_next();
-            is_usable && (!segments.needs_roll || segments.preparer.is_ready())
+            is_usable && (!segments.needs_roll() || segments.preparer.is_ready())
         })
     }
 }

@@ -43,6 +43,10 @@ impl Writer {
         }
     }
 
+    pub fn cache(&self) -> &TailCache {
+        &self.cache
+    }
+
     /// The open commit, if it has entries.
     pub fn begun(&self) -> Option<&OpenCommit> {
         self.open.as_ref().filter(|commit| commit.entry_count > 0)
@@ -116,7 +120,7 @@ impl Writer {
     ) {
         assert!(self.has_room(&common.config));
         let Some(commit) = self.open.take() else { return };
-        let Some(active) = &mut segments.active else { unreachable!("a commit is in a segment") };
+        let Some(active) = segments.active_mut() else { unreachable!("a commit is in a segment") };
         assert_eq!(commit.position, active.position);
         invariant!(commit.number == self.cache.next_number());
         invariant!(tail.durable_end <= commit.first_lsn, "no entry is durable before its write");
@@ -160,9 +164,9 @@ impl Writer {
 
     /// Writes zeros ahead of small commits, between two of them.
     pub fn advance_zero_fill(&mut self, common: &mut Common, io: &mut Io<'_>, segments: &Segments) {
-        if let Some(active) = &segments.active
+        if let Some(active) = segments.active()
             && self.pipeline.is_empty()
-            && !segments.needs_roll
+            && !segments.needs_roll()
             && self.forecast.average() <= common.config.fill_commit_bytes_max
         {
             let open_bytes = self.begun().map_or(0, |commit| commit.len);
@@ -201,7 +205,7 @@ impl Writer {
             };
             invariant!(!commit.durable);
             commit.durable = true;
-            if let Some(active) = &mut segments.active
+            if let Some(active) = segments.active_mut()
                 && active.sequence == commit.sequence
             {
                 invariant!(commit.end_position <= active.position);

@@ -49,7 +49,7 @@ impl Log {
             .segments
             .sealed_with_entries()
             .filter(|sealed| sealed.end_lsn > image.uploaded_end);
-        let active = self.segments.active.as_ref().map(|active| active.nonce);
+        let active = self.segments.active().map(|active| active.nonce);
         let segments = sealed.map(|sealed| sealed.nonce).chain(active).collect();
 
         let cut =

@@ -29,10 +29,10 @@ pub use cut::CutProgress;
 
 use super::scan::{Goal, Haste, Scan, ScanState, Uploaded, publish};
 use super::{BucketAccess, Tiering, UploadFailure, rewind};
+use crate::Log;
 use crate::format::checkpoint::CheckpointImage;
 use crate::format::tier::{Backup, Renewal, TierImage};
 use crate::step::{Io, LaneRead, ReadId};
-use crate::{Log, State};
 
 /// Packs of entries at which an upload is due. Each upload also writes a catalog and a root.
 const DUE_PACKS: u64 = 4;
@@ -182,7 +182,7 @@ impl Uploader {
 impl Log {
     /// The epoch in which this replica leads and takes appends.
     pub(super) fn leadership(&self) -> Option<Epoch> {
-        let is_running = self.state == State::Running && self.common.failure.is_none();
+        let is_running = self.lifecycle.is_running() && self.common.failure.is_none();
         (is_running && self.replica.epoch_started).then_some(self.tail.epoch)
     }
 
@@ -287,7 +287,7 @@ impl Log {
 
         let backup = Backup { generation, renewed_at: now, ..Backup::default() };
         let image = TierImage {
-            chain: self.segments.new_nonce(),
+            chain: self.common.new_nonce(),
             founder: access.founder,
             backup,
             ..TierImage::default()
@@ -414,7 +414,7 @@ impl Log {
         image.partitions.retain(|id, listed| !starts.is_dead(*id, listed.end));
 
         let (folder, random) =
-            (image.folder(self.common.config.lane), Random::new(self.segments.new_nonce()));
+            (image.folder(self.common.config.lane), Random::new(self.common.new_nonce()));
         let upload = Upload::new(access.bucket.clone(), folder, image.number() + 1, random);
         let committed_end = self.uploadable_end();
         let uploader = &mut self.tier.uploader;
@@ -558,8 +558,8 @@ impl Log {
     }
 
     fn has_segments(&self, nonces: &[u64]) -> bool {
-        let sealed = self.segments.sealed.iter().rev().map(|sealed| sealed.nonce);
-        let present = self.segments.active.iter().map(|active| active.nonce).chain(sealed);
+        let sealed = self.segments.sealed().iter().rev().map(|sealed| sealed.nonce);
+        let present = self.segments.active().into_iter().map(|active| active.nonce).chain(sealed);
         nonces.iter().all(|nonce| present.clone().any(|found| found == *nonce))
     }
 

@@ -13,14 +13,14 @@ use corelog_base::io::bucket::BucketError;
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_history::{Bucket, Extent, Index, Job, Permit, entries, try_join_all};
-use corelog_protocol::batch::{BatchFlags, BatchHeader};
+use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::entry::ENTRY_HEADER_BYTES;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
 
-use super::ReadFailure;
-use crate::Log;
-use crate::step::{Io, LogEvent, Read};
+use super::{BucketReads, ReadFailure};
+use crate::read::ReadContext;
+use crate::step::{LogEvent, Read};
 
 /// Size of a reader's first load, and of its largest one.
 const LOAD_BYTES_MIN: usize = 256 << 10;
@@ -86,102 +86,86 @@ struct Load {
     aborted: Vec<AbortedRange>,
 }
 
-impl Log {
-    /// Whether only the bucket has the record at this offset. `partition_at`: see [`Self::partition_at`].
-    #[inline]
-    pub fn is_in_bucket(
-        &self,
-        (partition, partition_at): (PartitionId, u32),
-        offset: Offset,
-    ) -> bool {
-        self.tail.upkeep.tier.is_some() && {
-            let at = self.partitions.find_existing(partition, partition_at);
-            at.is_some_and(|at| self.partitions.list[at as usize].is_in_bucket(offset))
-        }
-    }
-
-    /// Whether this offset was loaded before, and its reader came too late. Such a reader has to wait for the next load.
+impl BucketReads {
     pub fn has_missed_load(&self, partition: PartitionId, offset: Offset) -> bool {
-        self.tier.shelf.missed.contains_key(&(partition, offset))
+        self.shelf.missed.contains_key(&(partition, offset))
     }
 
-    /// The aborted transaction to which a batch belongs. The batch must have been read in this step. `head`: its beginning.
+    /// The aborted transaction to which a batch on the shelf belongs. `head`: the batch's beginning.
     pub fn aborted_range(
         &self,
         partition: PartitionId,
         offset: Offset,
         head: &[u8],
     ) -> Option<AbortedRange> {
-        if !BatchFlags::of(head).is_transactional() {
-            return None;
-        }
-        self.tail.transactions.aborted_range(partition, offset, head).or_else(|| {
-            let producer = BatchHeader::decode(head).ok()?.producer_id;
-            // A chunk that was loaded for an offset inside a batch has its key above the batch's offset.
-            let chunks = self.tier.shelf.chunks_of(partition, Offset(u64::MAX));
-            chunks.filter(|chunk| offset < chunk.end).find_map(|chunk| {
-                let key = |range: &AbortedRange| (range.producer, range.last);
-                let at = chunk.aborted.partition_point(|range| key(range) < (producer, offset));
-                chunk.aborted.get(at).filter(|range| range.contains(producer, offset)).copied()
-            })
+        let producer = BatchHeader::decode(head).ok()?.producer_id;
+        // A chunk that was loaded for an offset inside a batch has its key above the batch's offset.
+        let chunks = self.shelf.chunks_of(partition, Offset(u64::MAX));
+        chunks.filter(|chunk| offset < chunk.end).find_map(|chunk| {
+            let key = |range: &AbortedRange| (range.producer, range.last);
+            let at = chunk.aborted.partition_point(|range| key(range) < (producer, offset));
+            chunk.aborted.get(at).filter(|range| range.contains(producer, offset)).copied()
         })
     }
 
-    /// False if [`Self::aborted_range`] finds nothing in this partition.
     pub fn has_aborted(&self, partition: PartitionId) -> bool {
-        let mut chunks = self.tier.shelf.chunks_of(partition, Offset(u64::MAX));
-        self.tail.transactions.has_aborted(partition)
-            || chunks.any(|chunk| !chunk.aborted.is_empty())
+        self.shelf.chunks_of(partition, Offset(u64::MAX)).any(|chunk| !chunk.aborted.is_empty())
     }
 
-    /// As [`Self::read`], for an offset in the bucket. `at`: index of the partition.
-    pub(crate) fn read_bucket(
+    /// As [`crate::Log::read`], for an offset in the bucket. `at`: index of the partition.
+    pub fn read(
         &mut self,
-        io: &mut Io<'_>,
+        cx: &mut ReadContext<'_, '_>,
         at: u32,
         offset: Offset,
         bytes_max: u32,
         pieces: &mut Vec<Piece>,
     ) -> Read {
-        let now = io.now.monotonic;
-        let id = self.partitions.list[at as usize].id;
-        let compacted_end = Offset(self.tail.upkeep.compacted_end(id));
+        let now = cx.io.now.monotonic;
+        let id = cx.partitions.list[at as usize].id;
+        let compacted_end = Offset(cx.tail.upkeep.compacted_end(id));
 
-        let shelf = &mut self.tier.shelf;
+        let shelf = &mut self.shelf;
         let Some(chunk) = shelf.take_up(id, offset, now) else {
             if shelf.failures.contains_key(&(id, offset)) {
                 return Read::Failed;
             }
-            let has_begun = self.begin_load(now, at, offset, LOAD_BYTES_MIN);
+            let has_begun = self.begin_load(cx, at, offset, LOAD_BYTES_MIN);
             return if has_begun { Read::Busy } else { Read::Failed };
         };
 
         let was_begun = chunk.progress == Progress::Begun;
-        let read = chunk.serve(io.memory, offset, bytes_max as usize, compacted_end, pieces);
+        let read = chunk.serve(cx.io.memory, offset, bytes_max as usize, compacted_end, pieces);
         let (end, load_bytes) = (chunk.end, chunk.load_bytes);
-        self.common.counters.reads_bucket += 1;
+        cx.common.counters.reads_bucket += 1;
 
         // Only a reader that takes a good part of its chunk is likely to want the next one.
         let has_read_through = was_begun && chunk.progress == Progress::Finished;
         let is_reading_on =
             has_read_through || load_bytes > LOAD_BYTES_MIN || bytes_max as usize >= LOAD_BYTES_MIN;
-        if is_reading_on && !self.tier.shelf.has(id, end) && !self.is_read_memory_awaited() {
-            self.begin_load(now, at, end, 2 * load_bytes);
+        if is_reading_on && !self.shelf.has(id, end) && !Self::is_read_memory_awaited(cx) {
+            self.begin_load(cx, at, end, 2 * load_bytes);
         }
         read
     }
 
-    fn is_read_memory_awaited(&self) -> bool {
-        let access = self.common.config.bucket.as_ref();
+    fn is_read_memory_awaited(cx: &ReadContext<'_, '_>) -> bool {
+        let access = cx.common.config.bucket.as_ref();
         access.is_some_and(|access| access.bucket.is_read_memory_awaited())
     }
 
     /// Begins a load, unless it runs already or has to wait for other loads. Returns false if the offset cannot be loaded now.
-    fn begin_load(&mut self, now: Monotonic, at: u32, from: Offset, bytes: usize) -> bool {
-        let Some(index) = self.bucket_index(now) else { return false };
-        let (partition, transactions) =
-            (&self.partitions.list[at as usize], &self.tail.transactions);
-        let (shelf, local_start) = (&mut self.tier.shelf, partition.local_start_announced);
+    fn begin_load(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        at: u32,
+        from: Offset,
+        bytes: usize,
+    ) -> bool {
+        let now = cx.io.now.monotonic;
+        let Some(index) = self.index_for_read(cx) else { return false };
+        let (partition, transactions) = (&cx.partitions.list[at as usize], &cx.tail.transactions);
+        let (shelf, local_start) = (&mut self.shelf, partition.local_start_announced);
 
         // Only a restore leaves an open transaction below the local start, and that ends within moments.
         let limit = local_start.min(transactions.stable_end(partition));
@@ -207,7 +191,7 @@ impl Log {
             // A load needs at least one answer of the bucket, unless its offset is in no catalog.
             Some(Ok(chunk)) => {
                 shelf.chunks.insert((partition.id, from), Chunk { used_at: now, ..chunk });
-                self.common.events.push_back(LogEvent::ReadRoom);
+                cx.common.events.push_back(LogEvent::ReadRoom);
             }
             Some(Err(_)) => return false,
         }

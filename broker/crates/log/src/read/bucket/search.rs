@@ -8,12 +8,12 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_history::{Index, Job, Times, entries};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
-use super::ReadFailure;
 use super::shelf::FAILURE_LIFETIME;
-use crate::Log;
-use crate::read::TimestampFilter;
+use super::{BucketReads, ReadFailure};
+use crate::read::ReadContext;
+use crate::read::timestamps::TimestampFilter;
 use crate::state::clock::{corrected_time, first_lsn_at};
-use crate::step::{Io, Located, Lookup};
+use crate::step::{Located, Lookup};
 
 /// Searches of a lane at once.
 const SEARCHES_MAX: usize = 64;
@@ -53,33 +53,39 @@ pub struct Searches {
     answers: BTreeMap<Question, (Option<Answer>, Monotonic)>,
 }
 
-impl Log {
-    /// As [`Self::offset_at_time`], below the local start. `at`: index of the partition.
-    pub(crate) fn find_time_in_bucket(
+impl BucketReads {
+    /// As [`crate::Log::offset_at_time`], below the local start. `at`: index of the partition.
+    pub fn find_time(
         &mut self,
-        io: &Io<'_>,
+        cx: &ReadContext<'_, '_>,
         at: u32,
         start: Offset,
         time: i64,
     ) -> Lookup {
-        let from = first_lsn_at(&self.tail.upkeep.clock_steps, time);
-        self.search_bucket(io, at, start, Goal::AppendTime { time, from })
+        let from = first_lsn_at(&cx.tail.upkeep.clock_steps, time);
+        self.search_bucket(cx, at, start, Goal::AppendTime { time, from })
     }
 
-    /// As [`Self::skip_by_timestamp`], below the local start.
-    pub(crate) fn skip_in_bucket(
+    /// As [`crate::Log::skip_by_timestamp`], below the local start.
+    pub fn skip_by_timestamp(
         &mut self,
-        io: &Io<'_>,
+        cx: &ReadContext<'_, '_>,
         at: u32,
         filter: &TimestampFilter,
     ) -> Lookup {
         let goal =
             Goal::Timestamp { time: filter.timestamp_min, wants_highest: filter.wants_highest };
-        self.search_bucket(io, at, filter.offsets.start, goal)
+        self.search_bucket(cx, at, filter.offsets.start, goal)
     }
 
-    fn search_bucket(&mut self, io: &Io<'_>, at: u32, start: Offset, goal: Goal) -> Lookup {
-        let partition = &self.partitions.list[at as usize];
+    fn search_bucket(
+        &mut self,
+        cx: &ReadContext<'_, '_>,
+        at: u32,
+        start: Offset,
+        goal: Goal,
+    ) -> Lookup {
+        let partition = &cx.partitions.list[at as usize];
         let start = start.max(partition.log_start);
         if !partition.is_in_bucket(start) {
             return Lookup::Found(None);
@@ -87,18 +93,18 @@ impl Log {
         let question =
             Question { partition: partition.id, start, end: partition.local_start_announced, goal };
 
-        let searches = &self.tier.searches;
+        let searches = &self.searches;
         let answer = match searches.answers.get(&question) {
             Some((answer, _)) => *answer,
             None if searches.running.contains_key(&question) => return Lookup::Busy,
             None if searches.running.len() >= SEARCHES_MAX => return Lookup::Busy,
             None => {
-                let Some(index) = self.bucket_index(io.now.monotonic) else {
+                let Some(index) = self.index_for_read(cx) else {
                     return Lookup::Failed;
                 };
                 let mut job = Job::new(question.search(index));
                 let Some(result) = job.poll() else {
-                    self.tier.searches.running.insert(question, job);
+                    self.searches.running.insert(question, job);
                     return Lookup::Busy;
                 };
                 result.ok()
@@ -106,8 +112,8 @@ impl Log {
         };
 
         let Some(answer) = answer else { return Lookup::Failed };
-        let steps = &self.tail.upkeep.clock_steps;
-        let corrected = |(lsn, time)| corrected_time(steps, lsn, time, io.now.wall.0);
+        let steps = &cx.tail.upkeep.clock_steps;
+        let corrected = |(lsn, time)| corrected_time(steps, lsn, time, cx.io.now.wall.0);
         Lookup::Found(
             answer.map(|(offset, batch)| Located { offset, append_time: batch.map(corrected) }),
         )

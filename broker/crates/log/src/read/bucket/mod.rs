@@ -1,0 +1,88 @@
+//! Reads below a partition's local start, where only the bucket has the records. `shelf` loads batches, and `search`
+//! looks up times. The crate `history` has the objects and their words.
+
+mod search;
+mod shelf;
+
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_history::Index;
+use corelog_protocol::ids::{Offset, PartitionId};
+use search::Searches;
+use shelf::Shelf;
+
+use super::ReadContext;
+use crate::state::tail::Tail;
+use crate::step::{Common, LogConfig, LogEvent};
+
+/// How long a failed read is reported, and how long an unused index stays cached.
+const READ_MEMORY: Nanos = Nanos::from_secs(60);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReadFailure {
+    pub partition: PartitionId,
+    pub offset: Offset,
+    pub error: BucketError,
+}
+
+/// The reads and lookups that wait for the bucket, and their results.
+#[derive(Debug, Default)]
+pub struct BucketReads {
+    shelf: Shelf,
+    searches: Searches,
+    /// The index of the last read, with the time of that read. It keeps the cache of tables and pages.
+    index: Option<(Index, Monotonic)>,
+    read_failure: Option<(ReadFailure, Monotonic)>,
+}
+
+impl BucketReads {
+    /// When [`Self::advance`] has something to do, if only time passes.
+    pub fn deadline(&self) -> Option<Monotonic> {
+        self.shelf.deadline()
+    }
+
+    /// A read that has failed within the last minute.
+    pub fn failure(&self) -> Option<&ReadFailure> {
+        self.read_failure.as_ref().map(|(failure, _)| failure)
+    }
+
+    pub fn advance(&mut self, common: &mut Common, now: Monotonic, is_closing: bool) {
+        let Self { shelf, searches, index, read_failure, .. } = self;
+        let mut on_failure = |failure| *read_failure = Some((failure, now));
+
+        let mut has_ended = shelf.advance(now, &mut on_failure);
+        has_ended |= searches.advance(now, &mut on_failure);
+        if is_closing {
+            has_ended |= shelf.is_loading() || searches.is_searching();
+            (*shelf, *searches) = Default::default();
+        }
+        if has_ended {
+            common.events.push_back(LogEvent::ReadRoom);
+        }
+
+        index.take_if(|(_, used_at)| now >= *used_at + READ_MEMORY);
+        read_failure.take_if(|(_, failed_at)| now >= *failed_at + READ_MEMORY);
+    }
+
+    /// The history under the latest root. `None` if the log has no bucket.
+    pub fn index(&mut self, config: &LogConfig, tail: &Tail, now: Monotonic) -> Option<Index> {
+        let bucket = config.bucket.as_ref()?.bucket.clone();
+        let image = tail.upkeep.tier.as_ref()?;
+        let (folder, root) = (image.folder(config.lane), image.root?);
+
+        let index = match &self.index {
+            Some((earlier, _)) => earlier.with_root(bucket, folder, root),
+            None => Index::new(bucket, folder, root, config.read_bytes_max / 2),
+        };
+        self.index = Some((index.clone(), now));
+        Some(index)
+    }
+
+    /// As [`Self::index`], but `None` if the log is closing.
+    fn index_for_read(&mut self, cx: &ReadContext<'_, '_>) -> Option<Index> {
+        if cx.is_closing {
+            return None;
+        }
+        self.index(&cx.common.config, cx.tail, cx.io.now.monotonic)
+    }
+}

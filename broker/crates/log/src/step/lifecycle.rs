@@ -1,0 +1,123 @@
+//! The life of a log, from its start to its stop.
+//!
+//! ```text
+//! one copy     New ─ Starting ──────────────────────── Running ─ Stopping ─ Closing ─ Stopped
+//! replicated   New ─ Starting ─ [Dormant] ─ Resuming ─ Running ─ …
+//! ```
+//! A stop may begin in any phase. A failure is no phase, since a failed log still serves reads.
+
+use super::common::Common;
+use super::event::{LogEvent, RecoveryReport};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Phase {
+    #[default]
+    New,
+    /// Recovers, then prepares the first segment of this start.
+    Starting,
+    /// Replicated lanes only: recovered and readable. Nothing is written until [`crate::Log::resume`].
+    Dormant,
+    /// Replicated lanes only: prepares the first segment of this start.
+    Resuming,
+    Running,
+    /// Takes no more entries, and makes the appended ones durable.
+    Stopping,
+    /// Waits until its files are closed.
+    Closing,
+    Stopped,
+}
+
+/// The phase of a log, and the events that announce its changes to the shard.
+#[derive(Debug, Default)]
+pub struct Lifecycle {
+    phase: Phase,
+    /// Not implied by the phase: a log may stop before or after the end of its recovery.
+    is_recovered: bool,
+    /// Result of the recovery, until [`LogEvent::Recovered`] is sent.
+    report: Option<RecoveryReport>,
+}
+
+impl Lifecycle {
+    pub fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub fn is_recovered(&self) -> bool {
+        self.is_recovered
+    }
+
+    pub fn is_dormant(&self) -> bool {
+        self.phase == Phase::Dormant
+    }
+
+    /// Whether the log is on its way to the first segment of this start.
+    pub fn is_opening(&self) -> bool {
+        matches!(self.phase, Phase::Starting | Phase::Resuming)
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.phase == Phase::Running
+    }
+
+    /// Whether a stop has begun. It may be complete.
+    pub fn is_closing(&self) -> bool {
+        matches!(self.phase, Phase::Stopping | Phase::Closing | Phase::Stopped)
+    }
+
+    pub fn become_starting(&mut self) {
+        assert_eq!(self.phase, Phase::New);
+        self.phase = Phase::Starting;
+    }
+
+    /// Recovery is done. The shard gets the report once the log runs, or is dormant.
+    pub fn on_recovered(&mut self, report: RecoveryReport) {
+        self.is_recovered = true;
+        self.report = Some(report);
+    }
+
+    /// Sends [`LogEvent::Recovered`], once. `writable` is false if the disk is too full to begin a segment soon.
+    pub fn announce_recovered(&mut self, common: &mut Common, writable: bool) {
+        if let Some(mut report) = self.report.take() {
+            report.writable = writable;
+            self.phase = Phase::Running;
+            common.events.push_back(LogEvent::Recovered(report));
+        }
+    }
+
+    pub fn become_dormant(&mut self, common: &mut Common) {
+        self.announce_recovered(common, true);
+        self.phase = Phase::Dormant;
+    }
+
+    pub fn become_resuming(&mut self) {
+        self.phase = Phase::Resuming;
+    }
+
+    /// The first commit of a replica's new segment is durable.
+    pub fn announce_resumed(&mut self, common: &mut Common) {
+        match &mut self.report {
+            // The log was never dormant, so one event tells the shard of both steps.
+            Some(report) => {
+                report.resumed = true;
+                self.announce_recovered(common, true);
+            }
+            None => common.events.push_back(LogEvent::Resumed),
+        }
+        self.phase = Phase::Running;
+    }
+
+    pub fn become_stopping(&mut self) {
+        if !self.is_closing() {
+            self.phase = Phase::Stopping;
+        }
+    }
+
+    pub fn become_closing(&mut self) {
+        self.phase = Phase::Closing;
+    }
+
+    pub fn become_stopped(&mut self, common: &mut Common) {
+        self.phase = Phase::Stopped;
+        common.events.push_back(LogEvent::Stopped);
+    }
+}
