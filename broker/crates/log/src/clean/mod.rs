@@ -7,9 +7,20 @@
 //! The cleaner never decides that a record is dead. Committed log starts and local starts, deleted topics and compaction points do. It
 //! drops the oldest segment if nothing in it is alive, and rewrites other segments below the latest lane checkpoint.
 //!
-//! Read next: `plan` chooses segments, `rewrite` replaces them, `removal` removes old files.
+//! | word | meaning |
+//! | --- | --- |
+//! | survivor | An entry that a rewrite keeps. |
+//! | gap | An entry that stands for removed entries, so that the LSNs have no hole. |
+//! | run | Neighboring segments that one rewrite replaces with one file. |
+//! | thin | To remove some records from a batch. |
+//! | pinned | A segment that must stay as it is for now. |
+//! | erasure | The rewriting of all files that may have bytes of deleted topics (`erase`). |
+//!
+//! At each tick, `assess` judges the segments, and `plan` chooses a run. `rewrite` makes the new
+//! file, `swap` puts it into the log, and `removal` removes the old files.
 //! `broker/docs/internals/decisions/0010` has the reasons.
 
+mod assess;
 pub mod erase;
 mod live_map;
 mod output;
@@ -17,35 +28,32 @@ mod plan;
 mod removal;
 mod rewrite;
 mod source;
+pub mod space;
+mod swap;
 mod thinning;
 
-use corelog_base::io::disk::DiskOrder;
+use assess::Assessment;
+use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
 use erase::Erasure;
 pub use output::Output;
-use plan::{Candidate, Readiness, choose_run};
+use plan::{Candidate, choose_run};
 use removal::Removals;
-pub use rewrite::Rewrite;
 use rewrite::Stage;
+pub use rewrite::{Rewrite, RewriteContext};
+pub use swap::CleanContext;
 
 use crate::compact::Compactor;
-use crate::format::COMMITS_START;
-use crate::read::{ReadContext, Reads};
-use crate::repair::RepairCounts;
+use crate::format::name;
 use crate::repair::damage::Damage;
-use crate::retention::Retainer;
 use crate::state::partitions::Partitions;
-use crate::state::tail::Tail;
-use crate::step::{Common, Io, LaneRead, Priority, Purpose};
-use crate::store::manifest::ManifestFile;
-use crate::store::segment::{CleaningState, IndexLocation, SealedSegment};
+use crate::step::{Common, Io, LogConfig, LogFailure, Priority, Purpose, ReadId};
+use crate::store::prepare::Preparer;
+use crate::store::segment::{CleaningState, SealedSegment};
 use crate::store::segments::Segments;
-use crate::write::writer::Writer;
 
-/// Ticks for which a half-alive segment waits, since the rest often expires soon. Emptier segments wait less.
-const WAIT_TICKS: u64 = 120;
 /// Ticks until a discarded rewrite is tried again.
 const RETRY_TICKS: u64 = 5;
 /// Ticks for which the file of a removed segment waits for reuse.
@@ -55,77 +63,46 @@ const REPAIR_WAIT: Nanos = Nanos::from_secs(2);
 
 #[derive(Debug, Default)]
 pub struct Cleaner {
-    pub rewrite: Option<Box<Rewrite>>,
-    pub removals: Removals,
+    rewrite: Option<Box<Rewrite>>,
+    removals: Removals,
     /// Entries from this LSN on must be kept for the shard. See [`super::Log::set_needed_from`].
-    pub needed_from: Lsn,
+    needed_from: Lsn,
     /// The operator has paused rewrites and compaction. Repairs, and dropping the oldest segments, go on.
-    pub is_paused: bool,
-    pub erasure: Option<Erasure>,
+    is_paused: bool,
+    erasure: Option<Erasure>,
     /// The disk had no room for another segment at the last look.
     is_space_low: bool,
     /// Time from which the longest-waiting segment has been due for a rewrite.
     due_at: Monotonic,
     /// Bytes of the segments that wait for a rewrite.
-    pub cleanable_bytes: u64,
-}
-
-/// The parts of the log that the cleaner uses.
-pub struct CleanContext<'a, 'i> {
-    pub io: &'a mut Io<'i>,
-    pub common: &'a mut Common,
-    pub tail: &'a mut Tail,
-    pub writer: &'a mut Writer,
-    pub segments: &'a mut Segments,
-    pub manifest: &'a mut ManifestFile,
-    pub partitions: &'a mut Partitions,
-    pub reads: &'a mut Reads,
-    pub damage: &'a mut Damage,
-    pub compactor: &'a mut Compactor,
-    pub retention: &'a Retainer,
-    /// Entries below this LSN are committed. `None` while recovered log starts may still be truncated.
-    pub committed_end: Option<Lsn>,
-    /// See [`super::Log::cleanable_end`].
-    pub cleanable_end: Lsn,
-    /// Smallest file that is worth reusing, in bytes.
-    pub reusable_bytes: u64,
-}
-
-impl CleanContext<'_, '_> {
-    fn read_from_disk(&mut self, from: Lsn, bytes: u32, is_thorough: bool) -> LaneRead {
-        let Self { io, common, tail, writer, segments, partitions, reads, .. } = self;
-        let cx =
-            &mut ReadContext { io, common, tail, writer, segments, partitions, is_closing: false };
-        reads.read_lane_from_disk(cx, from, bytes, is_thorough)
-    }
-
-    fn is_in_use(&self, sealed: &SealedSegment) -> bool {
-        self.reads.is_reading(sealed.sequence)
-            || self.retention.is_reading(sealed.sequence)
-            || self.damage.is_rewriting(sealed.sequence)
-            || self.segments.is_writing_footer(sealed.sequence)
-            || self.common.has_order(Purpose::CopyRead(sealed.sequence))
-    }
-
-    /// Takes a segment out of the log.
-    fn take_segment(&mut self, at: usize) -> SealedSegment {
-        let sealed = self.segments.remove_sealed(at);
-        self.manifest.on_segments_changed();
-        self.damage.forget_segment(self.io.memory, &sealed);
-        self.reads.forget_places(self.io.memory, sealed.sequence);
-        self.compactor.on_cleaned(&sealed);
-        sealed.parts.iter().for_each(|part| self.partitions.drop_part(part));
-        sealed
-    }
+    cleanable_bytes: u64,
 }
 
 impl Cleaner {
     /// When [`Self::advance`] has something to do, if only time passes.
     pub fn deadline(&self) -> Option<Monotonic> {
-        self.rewrite
-            .as_ref()
-            .filter(|rewrite| rewrite.can_continue())
-            .map(|rewrite| rewrite.pace.resume_at)
+        self.rewrite.as_ref()?.deadline()
+    }
+
+    pub fn set_needed_from(&mut self, lsn: Lsn) {
+        self.needed_from = self.needed_from.max(lsn);
+    }
+
+    pub fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    pub fn rewrite(&self) -> Option<&Rewrite> {
+        self.rewrite.as_deref()
+    }
+
+    /// The rewrite, if it waits for this read.
+    pub fn reader(&mut self, read: ReadId) -> Option<&mut Rewrite> {
+        self.rewrite.as_deref_mut().filter(|rewrite| rewrite.is_reading(read))
     }
 
     /// The rewrite, if it waits for an entry from another replica.
@@ -135,22 +112,6 @@ impl Cleaner {
 
     pub fn is_idle(&self) -> bool {
         self.rewrite.is_none() && self.removals.is_empty()
-    }
-
-    /// True if the segment has to stay as it is, however little of it is alive.
-    fn is_pinned(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
-        // The active segment's checkpoint must be durable before an older one goes.
-        cx.segments.active().is_none_or(|active| active.durable_position == COMMITS_START)
-            || cx.committed_end < Some(sealed.end_lsn)
-            || cx.writer.pipeline.is_in_flight(sealed.file)
-            || sealed.replay_end > self.needed_from.0
-    }
-
-    fn may_rewrite(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
-        !self.is_pinned(cx, sealed)
-            && sealed.first_lsn < cx.cleanable_end
-            && !sealed.is_empty()
-            && cx.tail.epochs.of(sealed.first_lsn).is_some()
     }
 
     /// Drops the segments that recovery has found void or empty. Only then are the sealed ones sorted by sequence and LSN.
@@ -167,6 +128,26 @@ impl Cleaner {
         self.remove(cx, &sealed);
     }
 
+    /// Whether the active segment needs a rewrite, which only a sealed one can get.
+    pub fn wants_roll(
+        &self,
+        segments: &Segments,
+        partitions: &Partitions,
+        compactor: &Compactor,
+        damage: &Damage,
+    ) -> bool {
+        let Some(active) = segments.active() else { return false };
+        // A pause does not stop repairs.
+        if damage.needs_rewrite().is_some_and(|(lsn, _)| lsn >= active.first_lsn) {
+            return true;
+        }
+
+        let is_strict = compactor.superseded_in(active.first_lsn..Lsn(u64::MAX)).is_strict;
+        let is_tainted =
+            self.erasure.is_some_and(|erasure| erasure.is_active_tainted(active, partitions));
+        (is_strict || is_tainted) && !self.is_paused
+    }
+
     /// Looks for segments to drop or to rewrite.
     pub fn on_tick(&mut self, cx: &mut CleanContext<'_, '_>) {
         if self.rewrite.is_some() {
@@ -177,16 +158,17 @@ impl Cleaner {
             self.drop_segment(cx, 0);
         }
         self.watch_space(cx);
+
         // Only the header of a rewritten segment tells recovery to ignore the files that it replaces. So they go first.
         if !self.removals.is_empty() {
             return;
         }
-        if let Some((lsn, since)) = cx.damage.needs_rewrite {
+        if let Some((lsn, since)) = cx.damage.needs_rewrite() {
             return self.begin_repair(cx, lsn, since);
         }
-        (self.cleanable_bytes, self.due_at) = (0, cx.io.now.monotonic);
-        let candidates: Vec<_> =
-            (0..cx.segments.sealed().len()).map(|at| self.assess(cx, at)).collect();
+
+        // A paused cleaner still assesses, so that the operator sees how much waits.
+        let candidates = self.assess_all(cx);
         let run = choose_run(&candidates, cx.common.config.segment_bytes, self.is_space_low);
         let Some(run) = run.filter(|_| !self.is_paused) else { return };
         if let Some(erasure) = &mut self.erasure {
@@ -194,22 +176,27 @@ impl Cleaner {
                 candidates[run.clone()].iter().map(|candidate| candidate.kept_bytes).sum();
             erasure.on_rewrite(kept_bytes, cx.io.now.monotonic);
         }
-        self.rewrite = Some(Box::new(Rewrite::new(cx, run)));
+        let cleanable_end = cx.cleanable_end;
+        self.rewrite = Some(Box::new(Rewrite::new(&mut cx.rewriting(), run, cleanable_end)));
     }
 
-    fn may_drop_oldest(&self, cx: &CleanContext<'_, '_>) -> bool {
-        let sealed = cx.segments.sealed();
+    fn assess_all(&mut self, cx: &mut CleanContext<'_, '_>) -> Vec<Candidate> {
+        self.cleanable_bytes = 0;
+        self.due_at = cx.io.now.monotonic;
 
-        let Some(oldest) = sealed.front() else { return false };
-        // The first segment of a replicated log stays until the first one with batches has expired: a log that still has all
-        // its batches can send them to a new follower without a snapshot.
-        let decisive = match cx.common.config.replicated && oldest.first_lsn == Lsn(0) {
-            true => sealed.iter().find(|sealed| !sealed.parts.is_empty()),
-            false => Some(oldest),
-        };
-        decisive.is_some_and(|sealed| sealed.is_expired(cx.partitions))
-            && !self.is_pinned(cx, oldest)
-            && !cx.is_in_use(oldest)
+        let mut candidates = Vec::with_capacity(cx.segments.sealed().len());
+        for at in 0..cx.segments.sealed().len() {
+            let Assessment { candidate, state, due_at, is_cleanable } = self.assess(cx, at);
+            cx.segments.set_cleaning(at..at + 1, state);
+            if let Some(due_at) = due_at {
+                self.due_at = self.due_at.min(due_at);
+            }
+            if is_cleanable {
+                self.cleanable_bytes += candidate.file_bytes;
+            }
+            candidates.push(candidate);
+        }
+        candidates
     }
 
     fn remove(&mut self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) {
@@ -228,9 +215,8 @@ impl Cleaner {
     /// Gives up spare files that other lanes may need, and polls the free space while this lane has files to give back.
     fn watch_space(&mut self, cx: &mut CleanContext<'_, '_>) {
         let until = if self.is_space_low { Monotonic::NEVER } else { cx.io.now.monotonic };
-        for spare in cx.segments.preparer.take_spares(until) {
-            cx.common.discard_spare(cx.io, spare);
-        }
+        cx.segments.preparer.discard_spares(cx.common, cx.io, until);
+
         let has_more = cx.segments.preparer.has_spares()
             || cx.segments.sealed().len() > usize::from(cx.common.config.bucket.is_none());
         if cx.common.config.has_topics()
@@ -248,70 +234,14 @@ impl Cleaner {
         self.is_space_low = common.free_bytes.is_some_and(|free| free < needed);
     }
 
-    /// Decides whether a sealed segment is due for a rewrite.
-    fn assess(&mut self, cx: &mut CleanContext<'_, '_>, at: usize) -> Candidate {
-        let sealed = &cx.segments.sealed()[at];
-        let now = cx.io.now.monotonic;
-        let SealedSegment { first_lsn, end_lsn, file_bytes, .. } = *sealed;
-        let superseded = cx.compactor.superseded_in(first_lsn..end_lsn);
-        let kept_bytes = kept_bytes(sealed, superseded.bytes);
-        let kept_points =
-            sealed.point_count() * kept_bytes.min(sealed.batch_bytes) / sealed.batch_bytes.max(1);
-
-        let is_cheap = superseded.bytes > 0
-            && !cx.compactor.is_scanning()
-            && file_bytes <= cx.common.config.segment_bytes / 64;
-        let eighths_max = if self.is_space_low { 7 } else { 4 };
-        let is_erased =
-            self.erasure.is_some_and(|erasure| erasure.is_due(sealed, cx.partitions, now));
-        let is_urgent = superseded.is_strict || is_cheap || is_erased;
-        let is_worthwhile = is_urgent || 8 * kept_bytes <= eighths_max * file_bytes;
-
-        let state = match sealed.cleaning {
-            CleaningState::RetryAt(at) if now < at => sealed.cleaning,
-            _ if !is_worthwhile => CleaningState::NotWorthwhile,
-            CleaningState::WorthwhileSince(_) => sealed.cleaning,
-            _ => CleaningState::WorthwhileSince(now),
-        };
-
-        // The more of a segment is alive, the longer it waits: entries that die meanwhile need no copy.
-        let wait = match is_urgent || self.is_space_low {
-            true => Nanos(0),
-            false => cx.common.config.ticks(2 * WAIT_TICKS * kept_bytes / file_bytes),
-        };
-
-        let is_corrupt = cx.damage.next_corrupt(first_lsn).is_some_and(|lsn| lsn < end_lsn);
-        let is_possible = self.may_rewrite(cx, sealed)
-            && (end_lsn <= cx.cleanable_end || superseded.is_strict)
-            && (!is_corrupt || sealed.is_expired(cx.partitions));
-        let room = cx
-            .common
-            .free_bytes
-            .map_or(u64::MAX, |free| free.saturating_sub(cx.common.config.reserve_least_bytes));
-        let readiness = match state {
-            // The new file must fit, and only a tiny one may take from the metadata's reserve.
-            _ if !is_possible || kept_bytes > room.max(32 << 10) => Readiness::Pinned,
-            CleaningState::RetryAt(_) => Readiness::Pinned,
-            CleaningState::WorthwhileSince(since) if now >= since + wait => {
-                self.due_at = self.due_at.min(since + wait);
-                Readiness::Due
-            }
-            _ => Readiness::Idle,
-        };
-
-        self.cleanable_bytes += if is_worthwhile && is_possible { file_bytes } else { 0 };
-        cx.segments.set_cleaning(at..at + 1, state);
-        let is_adjacent = at > 0 && cx.segments.sealed()[at - 1].end_lsn == first_lsn;
-        Candidate { file_bytes, kept_bytes, kept_points, readiness, is_adjacent }
-    }
-
     fn begin_repair(&mut self, cx: &mut CleanContext<'_, '_>, lsn: Lsn, since: Monotonic) {
         let is_target = |sealed: &SealedSegment| {
             (sealed.first_lsn..sealed.end_lsn).contains(&lsn) && self.may_rewrite(cx, sealed)
         };
         if let Some(at) = cx.segments.sealed().iter().position(is_target) {
-            self.rewrite.insert(Box::new(Rewrite::new(cx, at..at + 1))).repair =
-                Some(RepairCounts::default());
+            let cleanable_end = cx.cleanable_end;
+            let rewrite = Rewrite::new(&mut cx.rewriting(), at..at + 1, cleanable_end);
+            self.rewrite = Some(Box::new(rewrite.into_repair()));
         } else if cx.io.now.monotonic >= since + REPAIR_WAIT {
             cx.damage.give_up_rewrite(cx.common, cx.segments);
         }
@@ -319,33 +249,7 @@ impl Cleaner {
 
     /// Continues the work in progress. True if a rewrite has ended, so that the next one may be due.
     pub fn advance(&mut self, cx: &mut CleanContext<'_, '_>) -> bool {
-        let has_ended = self.rewrite.as_mut().is_some_and(|rewrite| {
-            let is_repair = rewrite.repair.is_some();
-            if !is_repair
-                && rewrite.can_continue()
-                && (self.is_paused || cx.damage.needs_rewrite.is_some())
-            {
-                rewrite.discard();
-            }
-            let priority = match self.is_space_low || is_repair {
-                true => Priority::Urgent,
-                false => Priority::by_age(self.due_at, cx.io.now.monotonic, &cx.common.config),
-            };
-            rewrite.advance(cx, priority);
-
-            let old = || cx.segments.sealed().range(cx.segments.indexes_of(&rewrite.run.sequences));
-            match rewrite.stage() {
-                Stage::Done => {
-                    // The old segments stay while they are in use. New reads are held back, or they could delay the
-                    // swap for ever.
-                    let is_in_use = old().any(|sealed| cx.is_in_use(sealed));
-                    cx.reads.hold_back(cx.common, is_in_use.then(|| rewrite.run.sequences.clone()));
-                    !is_in_use
-                }
-                stage => stage == Stage::Discarded,
-            }
-        });
-
+        let has_ended = self.advance_rewrite(cx);
         if let Some(mut rewrite) = self.rewrite.take_if(|_| has_ended) {
             self.on_ended(cx, &mut rewrite);
         }
@@ -357,15 +261,54 @@ impl Cleaner {
         has_ended
     }
 
+    /// Returns true if the rewrite is discarded, or its segment can take the place of the old ones
+    /// now.
+    fn advance_rewrite(&mut self, cx: &mut CleanContext<'_, '_>) -> bool {
+        let Some(rewrite) = &mut self.rewrite else { return false };
+
+        // An ordinary rewrite gives way to a pause and to a repair, between two of its disk orders.
+        let is_repair = rewrite.repair_counts().is_some();
+        let must_yield = self.is_paused || cx.damage.needs_rewrite().is_some();
+        if must_yield && !is_repair && rewrite.can_continue() {
+            rewrite.discard();
+        }
+
+        let priority = if self.is_space_low || is_repair {
+            Priority::Urgent
+        } else {
+            Priority::by_age(self.due_at, cx.io.now.monotonic, &cx.common.config)
+        };
+        rewrite.advance(&mut cx.rewriting(), priority);
+        if rewrite.stage() != Stage::Done {
+            return rewrite.stage() == Stage::Discarded;
+        }
+
+        // The old segments stay while they are in use. New reads are held back, or they could delay
+        // the swap for ever.
+        let mut old = cx.segments.sealed().range(cx.segments.indexes_of(rewrite.sequences()));
+        let is_in_use = old.any(|sealed| cx.is_in_use(sealed));
+        cx.reads.hold_back(cx.common, is_in_use.then(|| rewrite.sequences().clone()));
+        !is_in_use
+    }
+
+    /// A disk order of the rewrite is complete.
+    pub fn on_rewrite_done(&mut self, common: &mut Common, done: &DiskDone) {
+        if let Some(rewrite) = &mut self.rewrite
+            && let Err(failure) = rewrite.on_done(done)
+        {
+            common.fail(failure);
+        }
+    }
+
     /// Puts the new segment in the place of the old ones, or postpones them.
     fn on_ended(&mut self, cx: &mut CleanContext<'_, '_>, rewrite: &mut Rewrite) {
-        let indexes = cx.segments.indexes_of(&rewrite.run.sequences);
-        let Some(mut new) = rewrite.finish(cx.io.memory) else {
+        let indexes = cx.segments.indexes_of(rewrite.sequences());
+        let Some(new) = rewrite.finish(cx.io.memory) else {
             let retry =
                 CleaningState::RetryAt(cx.io.now.monotonic + cx.common.config.ticks(RETRY_TICKS));
             cx.segments.set_cleaning(indexes, retry);
             cx.common.counters.cleanings_discarded += 1;
-            if rewrite.repair.is_some() {
+            if rewrite.repair_counts().is_some() {
                 cx.damage.give_up_rewrite(cx.common, cx.segments);
             }
             return;
@@ -375,33 +318,68 @@ impl Cleaner {
         for _ in indexes.clone() {
             let old = cx.take_segment(indexes.start);
             old_bytes += old.written_bytes();
-            match old.sequence == new.sequence {
+            if old.sequence == new.sequence {
                 // The rename has taken this file's name.
-                true => cx.common.order(cx.io, Purpose::Close, DiskOrder::Close { file: old.file }),
-                false => self.remove(cx, &old),
+                cx.common.order(cx.io, Purpose::Close, DiskOrder::Close { file: old.file });
+            } else {
+                self.remove(cx, &old);
             }
         }
 
-        for at in 0..new.parts.len() {
-            let partition = cx.partitions.ensure_at(new.parts[at].partition);
-            cx.partitions.add_bytes(partition, new.parts[at].bytes);
-            if !new.count_expired(&mut cx.partitions.list[partition as usize]) {
-                new.stuck_bytes += new.parts[at].expired_bytes;
-            }
-        }
-
-        // The tail cache still has the removed records.
-        cx.writer.evict(cx.io.memory, cx.partitions, |_, oldest| oldest.first_lsn < new.end_lsn);
         cx.common.counters.cleanings += 1;
         cx.common.counters.bytes_reclaimed += old_bytes.saturating_sub(new.written_bytes());
         cx.common.counters.records_compacted += rewrite.records_compacted();
-        if let Some(counts) = rewrite.repair {
+        let sequence = new.sequence;
+        cx.put_segment(indexes.start, new);
+
+        if let Some(counts) = rewrite.repair_counts() {
             // A copy from another replica may have brought superseded records back.
             cx.compactor.start_over(cx.reads);
-            counts.report(cx.common, new.sequence, false);
+            counts.report(cx.common, sequence, false);
         }
+    }
 
-        cx.segments.insert_sealed(indexes.start, new);
+    /// A disk order for an old segment's file is complete. The last one may leave a file for reuse.
+    pub fn on_removal_done(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_>,
+        preparer: &mut Preparer,
+        done: &DiskDone,
+    ) {
+        let Some(spare) = self.removals.on_done(common, io, done) else { return };
+        // A reused file keeps its old bytes, which an erasure must get rid of.
+        let surplus =
+            if self.erasure.is_some() { Some(spare) } else { preparer.offer_spare(spare) };
+        if let Some(surplus) = surplus {
+            surplus.discard(common, io);
+        }
+    }
+
+    /// Goes on with a discarded spare file: close, remove, and during an erasure sync the folder.
+    pub fn on_spare_done(
+        &self,
+        common: &mut Common,
+        io: &mut Io<'_>,
+        step: Purpose,
+        has_failed: bool,
+    ) {
+        let LogConfig { directory, lane, .. } = common.config;
+        match step {
+            Purpose::CloseSpare(sequence) => {
+                let place = name::preparation(directory, lane, sequence);
+                common.order(io, Purpose::RemoveSpare, DiskOrder::Remove { place });
+            }
+            // Only an erasure depends on the result: a power cut must not bring the file back after
+            // its end.
+            _ if self.erasure.is_none() => {}
+            _ if has_failed => common.fail(LogFailure::Write),
+            Purpose::RemoveSpare => {
+                let place = name::folder(directory, lane);
+                common.order(io, Purpose::SyncSpareRemoval, DiskOrder::SyncFolder { place });
+            }
+            _ => {}
+        }
     }
 
     /// Releases the memory, and forgets all files. No disk order may be in flight.
@@ -411,21 +389,4 @@ impl Cleaner {
         }
         self.removals.abandon();
     }
-}
-
-/// Estimates the size of a segment after a rewrite.
-fn kept_bytes(sealed: &SealedSegment, superseded_bytes: u64) -> u64 {
-    let stuck = if sealed.expired_bytes < sealed.batch_bytes { sealed.stuck_bytes } else { 0 };
-    let dead = (sealed.expired_bytes - stuck + superseded_bytes).min(sealed.batch_bytes);
-    if sealed.replaces_through.is_none() {
-        return sealed.batch_bytes - dead;
-    }
-    // Header, gaps and footer of a rewritten segment shrink only with its batches. Counted as dead, they would have it
-    // rewritten forever.
-    let unused = match &sealed.index_location {
-        IndexLocation::Footer(trailer) => trailer.image_position.saturating_sub(sealed.commits_end),
-        _ => 0,
-    };
-    let used = sealed.file_bytes - unused;
-    used - (u128::from(used) * u128::from(dead) / u128::from(sealed.batch_bytes.max(1))) as u64
 }

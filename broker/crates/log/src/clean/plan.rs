@@ -40,6 +40,7 @@ pub fn choose_run(
     let (at, first) =
         due.min_by_key(|(_, candidate)| candidate.kept_bytes * 1024 / candidate.file_bytes)?;
 
+    // The new file needs its space before the old ones give theirs back.
     let tiny_bytes = (segment_bytes / 64).max(32 << 10);
     let kept_max = (2 * tiny_bytes).max(if is_space_low { 0 } else { segment_bytes / 2 });
     let (mut kept, mut total) = (first.kept_bytes, first.file_bytes);
@@ -49,6 +50,8 @@ pub fn choose_run(
 
     // Merging small files keeps the number of open files low.
     let mut joins = |next: &Candidate| {
+        // A small neighbor that is not due may join if the run still frees three quarters of its
+        // files.
         let is_paid_for = kept > tiny_bytes / 4
             && next.file_bytes <= segment_bytes / 4
             && 4 * (kept + next.kept_bytes) <= total + next.file_bytes;
@@ -70,6 +73,7 @@ pub fn choose_run(
         fits
     };
 
+    // The run grows in both directions, but never across missing LSNs.
     let mut run = at..at + 1;
     while run.start > 0 && all[run.start].is_adjacent && joins(&all[run.start - 1]) {
         run.start -= 1;

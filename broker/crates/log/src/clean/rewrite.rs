@@ -11,28 +11,35 @@ use std::rc::Rc;
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::io::time::Monotonic;
+use corelog_base::limits::FRAME_BYTES_HARD;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::Lsn;
 
-use super::CleanContext;
 use super::live_map::LiveMap;
 use super::output::{Blocks, Output};
 use super::source::Source;
+use crate::compact::Compactor;
 use crate::format::footer::SegmentIndex;
 use crate::format::segment_header::SegmentHeader;
 use crate::format::{COMMITS_START, blocks, footer, is_possible, name};
+use crate::read::{ReadContext, Reads};
 use crate::repair::RepairCounts;
 use crate::state::epochs::Epochs;
-use crate::step::{LaneRead, LogEvent, LogFailure, Pace, Priority, Purpose, ReadId};
+use crate::state::partitions::Partitions;
+use crate::state::tail::Tail;
+use crate::step::{Common, Io, LaneRead, LogEvent, LogFailure, Pace, Priority, Purpose, ReadId};
 use crate::store::footer::footer_blocks;
-use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment, committed_states};
+use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment};
+use crate::store::segments::Segments;
+use crate::write::writer::Writer;
 
 /// Bytes that are written between two flushes. A producer's flush brings them to the medium, too.
 const UNFLUSHED_BYTES_MAX: u32 = 4 << 20;
 
 #[derive(Debug)]
 pub struct Rewrite {
-    pub run: Run,
+    run: Run,
     stage: Stage,
     wait: Wait,
     source: Source,
@@ -45,15 +52,28 @@ pub struct Rewrite {
     /// The new segment, once its footer is laid out.
     sealed: Option<SealedSegment>,
     /// Set if the rewrite is a repair: it takes unreadable entries from other replicas.
-    pub repair: Option<RepairCounts>,
-    pub pace: Pace,
+    repair: Option<RepairCounts>,
+    pace: Pace,
+}
+
+/// The parts of the log that a rewrite uses. It only reads the log: `swap` puts its result in
+/// place.
+pub struct RewriteContext<'a, 'i> {
+    pub io: &'a mut Io<'i>,
+    pub common: &'a mut Common,
+    pub reads: &'a mut Reads,
+    pub tail: &'a Tail,
+    pub writer: &'a Writer,
+    pub segments: &'a Segments,
+    pub partitions: &'a Partitions,
+    pub compactor: &'a Compactor,
 }
 
 /// The old segments, and the file that replaces them.
 #[derive(Debug)]
-pub struct Run {
-    pub sequences: RangeInclusive<u64>,
-    pub lsns: Range<Lsn>,
+struct Run {
+    sequences: RangeInclusive<u64>,
+    lsns: Range<Lsn>,
     file: FileId,
     file_bytes: u64,
     nonce: u64,
@@ -85,8 +105,17 @@ enum Wait {
     Entry(Lsn),
 }
 
+impl RewriteContext<'_, '_> {
+    fn read_from_disk(&mut self, from: Lsn, bytes: u32, is_thorough: bool) -> LaneRead {
+        let Self { io, common, tail, writer, segments, partitions, reads, .. } = self;
+        let cx =
+            &mut ReadContext { io, common, tail, writer, segments, partitions, is_closing: false };
+        reads.read_lane_from_disk(cx, from, bytes, is_thorough)
+    }
+}
+
 impl Run {
-    fn output(&self, cx: &mut CleanContext<'_, '_>) -> Output {
+    fn output(&self, cx: &mut RewriteContext<'_, '_>) -> Output {
         let Self { file, file_bytes, nonce, .. } = *self;
         let segment =
             ActiveSegment::new(*self.sequences.start(), file, file_bytes, nonce, self.lsns.start);
@@ -98,7 +127,7 @@ impl Run {
         )
     }
 
-    fn header(&self, cx: &mut CleanContext<'_, '_>) -> Blocks {
+    fn header(&self, cx: &mut RewriteContext<'_, '_>) -> Blocks {
         let config = &cx.common.config;
         let header = SegmentHeader {
             lane: config.lane,
@@ -124,16 +153,18 @@ impl Run {
 
 impl Rewrite {
     /// `indexes`: the run among the sealed segments. The latest lane checkpoint must be committed.
-    pub fn new(cx: &mut CleanContext<'_, '_>, indexes: Range<usize>) -> Self {
+    pub fn new(cx: &mut RewriteContext<'_, '_>, indexes: Range<usize>, cleanable_end: Lsn) -> Self {
         let (file, nonce) = (cx.io.ops.next_file(cx.common.config.owner), cx.common.new_nonce());
         let (first, last) =
             (&cx.segments.sealed()[indexes.start], &cx.segments.sealed()[indexes.end - 1]);
         let (sequences, lsns) =
             (first.sequence..=last.last_sequence(), first.first_lsn..last.end_lsn);
+        // The manifest has the sum of these counts, which exposes a copy from before the rewrite.
         let old = cx.segments.sealed().range(indexes.clone());
         let rewrites = old.fold(1, |sum: u32, sealed| sum.saturating_add(sealed.rewrites));
         let run = Run { sequences, lsns, file, file_bytes: 0, nonce, rewrites };
-        let cleanable_end = cx.cleanable_end;
+
+        // A segment in which all has expired becomes a gap without being read.
         let with_survivors =
             cx.segments.sealed().range(indexes).filter(|sealed| {
                 !sealed.is_expired(cx.partitions) || sealed.end_lsn > cleanable_end
@@ -154,6 +185,26 @@ impl Rewrite {
         }
     }
 
+    /// Makes the rewrite ask other replicas for unreadable entries, instead of giving up.
+    pub fn into_repair(self) -> Self {
+        Self { repair: Some(RepairCounts::default()), ..self }
+    }
+
+    /// `None` if the rewrite is no repair.
+    pub fn repair_counts(&self) -> Option<RepairCounts> {
+        self.repair
+    }
+
+    /// Sequences of the old segments.
+    pub fn sequences(&self) -> &RangeInclusive<u64> {
+        &self.run.sequences
+    }
+
+    /// Time of the next step, if nothing else holds it back.
+    pub fn deadline(&self) -> Option<Monotonic> {
+        self.can_continue().then(|| self.pace.resume_at())
+    }
+
     pub fn stage(&self) -> Stage {
         self.stage
     }
@@ -164,7 +215,7 @@ impl Rewrite {
     }
 
     /// Gives the next disk order, if the pace allows it.
-    pub fn advance(&mut self, cx: &mut CleanContext<'_, '_>, priority: Priority) {
+    pub fn advance(&mut self, cx: &mut RewriteContext<'_, '_>, priority: Priority) {
         while self.can_continue()
             && self.pace.admit(cx.io.now.monotonic, cx.tail.next_lsn, priority)
         {
@@ -175,7 +226,7 @@ impl Rewrite {
         }
     }
 
-    fn next_order(&mut self, cx: &mut CleanContext<'_, '_>) -> Option<DiskOrder> {
+    fn next_order(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskOrder> {
         let (directory, lane) = (cx.common.config.directory, cx.common.config.lane);
         let (file, sequence) = (self.run.file, *self.run.sequences.start());
         let temporary = || name::preparation(directory, lane, sequence);
@@ -202,7 +253,7 @@ impl Rewrite {
     }
 
     /// Gives the source the map of the segment that it reads next. Returns the order for the footer, if that comes first.
-    fn map_segment(&mut self, cx: &mut CleanContext<'_, '_>) -> Option<DiskOrder> {
+    fn map_segment(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskOrder> {
         let sealed = cx.segments.sealed_with(self.source.next()?)?;
         let trailer = sealed.trailer()?;
         if let Some(slot) = self.footer_slot.take() {
@@ -224,15 +275,20 @@ impl Rewrite {
         Some(DiskOrder::Read { file: sealed.file, position: trailer.image_position, slot, len })
     }
 
-    fn measure(&mut self, cx: &mut CleanContext<'_, '_>) {
+    /// One step of the first pass. It lays the new file out as the second pass will, and throws the
+    /// blocks away.
+    fn measure(&mut self, cx: &mut RewriteContext<'_, '_>) {
         self.output.drop_ready(cx.io.memory);
         if let Some(from) = self.source.next() {
             return self.read(cx, from);
         }
+
+        // All is read, so the size of the file is known.
         let index = self.finish_output(cx);
         let (image, pages) = footer::lay_out(&index, self.run.nonce);
         self.run.file_bytes =
             index.commits_end + footer::disk_bytes((image.len() + pages.len()) as u64);
+
         self.output.release(cx.io.memory);
         self.output = self.run.output(cx);
         self.output.ready.push_front(self.run.header(cx));
@@ -240,20 +296,25 @@ impl Rewrite {
         self.stage = Stage::Create;
     }
 
-    fn copy(&mut self, cx: &mut CleanContext<'_, '_>) -> Option<DiskOrder> {
+    /// One step of the second pass: a flush, a write or a read, in this order of preference.
+    fn copy(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskOrder> {
         let Run { file, file_bytes, .. } = self.run;
+
+        // The last flush makes the whole file durable before its rename.
         let is_written = self.sealed.is_some() && self.output.ready.is_empty();
         let is_flush_due = self.unflushed_bytes > if is_written { 0 } else { UNFLUSHED_BYTES_MAX };
         if is_flush_due {
             self.unflushed_bytes = 0;
             return Some(DiskOrder::Flush { file });
         }
+
         let fits = |blocks: &mut Blocks| blocks.position + u64::from(blocks.len) <= file_bytes;
         if let Some(Blocks { position, slot, len }) = self.output.ready.pop_front_if(fits) {
             self.unflushed_bytes += len;
             cx.common.counters.bytes_rewritten += u64::from(len);
             return Some(DiskOrder::Write { file, position, slot, len });
         }
+
         match self.source.next() {
             // Entries have expired since the first pass, and the rest happens to need more padding.
             _ if !self.output.ready.is_empty() => self.discard(),
@@ -264,17 +325,17 @@ impl Rewrite {
         None
     }
 
-    fn finish_output(&mut self, cx: &mut CleanContext<'_, '_>) -> SegmentIndex {
+    fn finish_output(&mut self, cx: &mut RewriteContext<'_, '_>) -> SegmentIndex {
         let mut index = self.output.finish(cx.io.memory, self.run.lsns.end);
         // A lane with one copy must not reuse offsets if later checkpoints are lost. A replica's log may be truncated here,
         // so it must not know later offsets.
         if !cx.common.config.replicated {
-            index.states = committed_states(cx.partitions);
+            index.states = cx.partitions.committed_states();
         }
         index
     }
 
-    fn add_footer(&mut self, cx: &mut CleanContext<'_, '_>) {
+    fn add_footer(&mut self, cx: &mut RewriteContext<'_, '_>) {
         let index = Rc::new(self.finish_output(cx));
         let Run { file, file_bytes, nonce, ref sequences, .. } = self.run;
         let mut sealed = SealedSegment::new(
@@ -295,7 +356,7 @@ impl Rewrite {
         self.sealed = Some(sealed);
     }
 
-    fn read(&mut self, cx: &mut CleanContext<'_, '_>, from: Lsn) {
+    fn read(&mut self, cx: &mut RewriteContext<'_, '_>, from: Lsn) {
         if self.source.is_waiting() {
             return self.pace.back_off(cx.io.now.monotonic);
         }
@@ -314,7 +375,13 @@ impl Rewrite {
         self.wait == Wait::Read(read)
     }
 
-    pub fn on_read(&mut self, cx: &mut CleanContext<'_, '_>, answer: LaneRead, pieces: &[Piece]) {
+    /// Takes the answer to a read. Returns the LSN of a corrupt entry that ends the rewrite.
+    pub fn on_read(
+        &mut self,
+        cx: &mut RewriteContext<'_, '_>,
+        answer: LaneRead,
+        pieces: &[Piece],
+    ) -> Option<Lsn> {
         self.wait = Wait::Nothing;
         let may_ask = self.repair.is_some() && self.source.has_room_for_copy();
         match (answer, self.source.next()) {
@@ -324,11 +391,12 @@ impl Rewrite {
                 cx.common.events.push_back(LogEvent::EntryMissing { lsn });
             }
             (LaneRead::Unreadable { lsn, .. }, _) => {
-                cx.damage.on_corrupt(cx.common, cx.segments, lsn);
                 self.discard();
+                return Some(lsn);
             }
             _ => self.discard(),
         }
+        None
     }
 
     /// The disk order in flight is complete.
@@ -342,6 +410,7 @@ impl Rewrite {
             (Stage::Measure, _) => Stage::Measure,
             (Stage::DiscardClose, _) => Stage::DiscardRemove,
             (Stage::DiscardRemove, _) => Stage::Discarded,
+            // A lack of space or of file descriptors may pass, so it does not fail the log.
             (Stage::Create, DiskDone::Failed(Full | Resources | Exists)) => Stage::DiscardRemove,
             (_, DiskDone::Failed(_)) => return Err(LogFailure::Write),
             (Stage::Create | Stage::Copy, _) => Stage::Copy,
@@ -381,10 +450,22 @@ impl Rewrite {
         true
     }
 
+    /// Puts a mark in the place of the missing entry. Gives the rewrite up, and returns false, if
+    /// that is not possible.
+    pub fn mark_lost(&mut self, epochs: &Epochs, header: Option<EntryHeader>) -> bool {
+        let mark = header.and_then(lost_entry);
+        let is_marked = mark.is_some_and(|entry| self.fill_missing(epochs, &entry));
+        if !is_marked {
+            self.discard();
+        }
+        is_marked
+    }
+
     /// Gives the rewrite up, unless it is past its rename. No disk order may be in flight.
     pub fn discard(&mut self) {
         self.wait = Wait::Nothing;
         self.stage = match self.stage {
+            // The new file does not exist yet.
             Stage::Measure | Stage::Create => Stage::Discarded,
             Stage::Copy | Stage::Rename => Stage::DiscardClose,
             stage => stage,
@@ -403,4 +484,12 @@ impl Rewrite {
         }
         self.sealed.take().filter(|_| self.stage == Stage::Done)
     }
+}
+
+/// The entry that stands for a lost one with this header.
+fn lost_entry(header: EntryHeader) -> Option<Vec<u8>> {
+    let len = Some(header.body_len as usize).filter(|len| *len <= FRAME_BYTES_HARD)?;
+    let mut entry = header.encode().to_vec();
+    entry.resize(header.entry_bytes(), 0);
+    header.write_lost_body(&mut entry[ENTRY_HEADER_BYTES..][..len]).then_some(entry)
 }

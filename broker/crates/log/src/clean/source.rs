@@ -11,9 +11,9 @@ use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::Lsn;
 
-use super::CleanContext;
 use super::live_map::LiveMap;
 use super::output::Output;
+use super::rewrite::RewriteContext;
 use super::thinning::{CostlyBatch, Thinned, Thinner};
 use crate::format::upkeep::UpkeepImage;
 use crate::step::Body;
@@ -128,7 +128,7 @@ impl Source {
     }
 
     /// Passes the survivors among these verified entries, which begin at [`Self::next`], to the output.
-    pub fn sift(&mut self, cx: &mut CleanContext<'_, '_>, pieces: &[Piece], output: &mut Output) {
+    pub fn sift(&mut self, cx: &mut RewriteContext<'_, '_>, pieces: &[Piece], output: &mut Output) {
         let Some(mut range) = self.unread.pop_front() else { return };
 
         let mut survivors: Option<Range<Lsn>> = None;
@@ -200,7 +200,7 @@ impl Source {
         }
     }
 
-    fn fate(&mut self, cx: &CleanContext<'_, '_>, header: &EntryHeader, body: &[u8]) -> Fate {
+    fn fate(&mut self, cx: &RewriteContext<'_, '_>, header: &EntryHeader, body: &[u8]) -> Fate {
         match header.kind {
             _ if header.is_local() => return Fate::Dropped,
             EntryKind::Gap => return Fate::Dropped,

@@ -1,10 +1,14 @@
-//! Reads one partition up to its compaction point, and finds the records that a later one with the same key supersedes.
+//! Reads one partition up to its compaction point, and finds its superseded records. It changes no
+//! file.
 //!
-//! Keys are compared whole, so no hash collision can delete a record. If they do not fit the memory, a pass keeps the
-//! smallest ones, and the next pass goes on with the rest.
+//! ```text
+//! advance: read ─ on_batch: whole batches ─ open: unpack ─ take_records: each record ─ end_pass
+//! ```
+//! Every scan finds the batches of aborted transactions. Its [`Goal`] says what else it looks for.
+//! A scan for finished jobs first reads the list of removed jobs from the queues' state partition.
+//! An incomplete list is safe: the scan then only keeps more records.
 //!
-//! A scan for finished jobs first reads the list of removed jobs from the queues' state partition. An incomplete list is
-//! safe: the scan then only keeps more records.
+//! Each step does a bounded amount of work, so a large batch may take several steps.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,6 +28,7 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use roaring::RoaringTreemap;
 
 use super::digest::Digest;
+use super::keys::{KeyTable, Version};
 use crate::format::upkeep::{CompactionPoint, Tombstones};
 use crate::read::{ReadContext, Reads};
 use crate::state::clock::corrected_time;
@@ -35,18 +40,18 @@ const READ_BYTES: u32 = 64 << 10;
 const RECORD_WORK: u64 = 250;
 /// Work after which a step opens no further batch, and takes no further record.
 const STEP_WORK: u64 = 4 * SLICE_WORK;
-/// Memory of a key in the table besides its own bytes.
-const KEY_OVERHEAD_BYTES: usize = 80;
+/// Keys that one step takes out of the table, at the end of a pass.
+const KEYS_PER_STEP: usize = 2_048;
 
 #[derive(Debug)]
 pub struct Scan {
-    pub point: CompactionPoint,
-    pub state: ScanState,
-    pub findings: Findings,
-    pub pace: Pace,
-    pub began_at: Monotonic,
+    point: CompactionPoint,
+    state: ScanState,
+    findings: Findings,
+    pace: Pace,
+    began_at: Monotonic,
     /// The kind of the partition's policy has changed since the scan began.
-    pub is_void: bool,
+    is_void: bool,
     next: Offset,
     goal: Goal,
     keys: KeyTable,
@@ -78,11 +83,18 @@ enum Goal {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ScanState {
+enum ScanState {
     Ready,
     Reading(ReadId),
     Done,
     Failed,
+}
+
+/// A scan that has succeeded.
+pub struct Scanned {
+    pub round: u64,
+    pub began_at: Monotonic,
+    pub findings: Findings,
 }
 
 /// The result of a scan.
@@ -103,27 +115,6 @@ pub struct Findings {
     pub record_bytes: u64,
 }
 
-/// The latest record of each key from `first` up to `end`.
-#[derive(Debug, Default)]
-struct KeyTable {
-    latest: BTreeMap<Box<[u8]>, Version>,
-    bytes: usize,
-    first: Box<[u8]>,
-    end: Option<Box<[u8]>>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Version {
-    offset: u64,
-    /// First LSN of the record's segment.
-    segment: Lsn,
-    /// The record's share of its stored batch.
-    bytes: u32,
-    is_tombstone: bool,
-    /// An older record of the key is still on this replica's disk.
-    has_older: bool,
-}
-
 impl Findings {
     fn remove_batch(&mut self, header: &EntryHeader, segment: Lsn) {
         if self.superseded.insert_range(header.base_offset.0..header.next_offset().0) > 0 {
@@ -141,29 +132,6 @@ impl Findings {
     }
 }
 
-impl KeyTable {
-    /// Notes a record, and returns the one that it supersedes.
-    fn insert(&mut self, key: &[u8], version: Version, bytes_max: usize) -> Option<Version> {
-        if key < &*self.first || self.end.as_deref().is_some_and(|end| key >= end) {
-            return None;
-        }
-        if let Some(known) = self.latest.get_mut(key) {
-            if is_planted(Bug::LatestValueCompacted) {
-                return Some(version);
-            }
-            return Some(std::mem::replace(known, Version { has_older: true, ..version }));
-        }
-        self.latest.insert(key.into(), version);
-        self.bytes += key.len() + KEY_OVERHEAD_BYTES;
-        while self.bytes > bytes_max && self.latest.len() > 1 {
-            let (largest, _) = self.latest.pop_last()?;
-            self.bytes -= largest.len() + KEY_OVERHEAD_BYTES;
-            self.end = Some(largest);
-        }
-        None
-    }
-}
-
 impl Scan {
     pub fn new(point: CompactionPoint, policy: Thinning, began_at: Monotonic) -> Self {
         let goal = match policy {
@@ -172,24 +140,55 @@ impl Scan {
             Thinning::FinishedJobs => Goal::ListOfJobs { removed: OffsetSet::default(), end: None },
         };
         let findings = Findings { end: point.end, ..Findings::default() };
-        let (pace, keys, codec) = Default::default();
+
         Self {
             point,
             state: ScanState::Ready,
             findings,
-            pace,
+            pace: Pace::default(),
             began_at,
             is_void: false,
             next: Offset(0),
             goal,
-            keys,
-            codec,
+            keys: KeyTable::default(),
+            codec: Codec::default(),
             unfinished: None,
         }
     }
 
     pub fn partition(&self) -> PartitionId {
         PartitionId(self.point.partition)
+    }
+
+    /// Lets the scan run out, and drops its findings then.
+    pub fn make_void(&mut self) {
+        self.is_void = true;
+    }
+
+    /// The read that the scan waits for.
+    pub fn read(&self) -> Option<ReadId> {
+        if let ScanState::Reading(read) = self.state { Some(read) } else { None }
+    }
+
+    /// Time of the next step. `None` during a read, and after the end.
+    pub fn deadline(&self) -> Option<Monotonic> {
+        (self.state == ScanState::Ready).then(|| self.pace.resume_at())
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.state == ScanState::Done
+    }
+
+    pub fn has_ended(&self) -> bool {
+        matches!(self.state, ScanState::Done | ScanState::Failed)
+    }
+
+    /// `None` if the scan has failed, or is void.
+    pub fn finish(self) -> Option<Scanned> {
+        if !self.is_done() || self.is_void {
+            return None;
+        }
+        Some(Scanned { round: self.point.round, began_at: self.began_at, findings: self.findings })
     }
 
     /// Reads the next batches, if it is time.
@@ -330,7 +329,7 @@ impl Scan {
             .or(cx.segments.active_first_lsn())
             .map_or(header.lsn, |first_lsn| first_lsn.min(header.lsn));
         // Only the first pass counts the bytes: later passes read the same batches.
-        if self.keys.first.is_empty() {
+        if self.keys.is_first_pass() {
             self.findings.clean_bytes += header.entry_bytes() as u64;
         }
 
@@ -436,7 +435,10 @@ impl Scan {
             (self.goal, self.next) = (Goal::RemovedJobs(std::mem::take(removed)), Offset(0));
             return;
         }
-        for (_, version) in std::iter::from_fn(|| self.keys.latest.pop_first()).take(2_048) {
+
+        for version in std::iter::from_fn(|| self.keys.pop()).take(KEYS_PER_STEP) {
+            // A tombstone goes after its grace period, and never while this disk has a value that
+            // it deletes.
             if version.is_tombstone
                 && version.offset < self.point.tombstone_end
                 && !version.has_older
@@ -446,13 +448,14 @@ impl Scan {
                 self.findings.has_tombstones |= version.is_tombstone;
             }
         }
-        if self.keys.latest.is_empty() {
-            match self.keys.end.take() {
-                Some(first) => {
-                    (self.keys, self.next) = (KeyTable { first, ..KeyTable::default() }, Offset(0))
-                }
-                None => self.state = ScanState::Done,
-            }
+        if !self.keys.is_empty() {
+            return;
+        }
+
+        if self.keys.begin_next_pass() {
+            self.next = Offset(0);
+        } else {
+            self.state = ScanState::Done;
         }
     }
 }

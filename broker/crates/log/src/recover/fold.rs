@@ -17,12 +17,12 @@ use crate::format::footer::SegmentIndex;
 use crate::format::producers::KnownBatch;
 use crate::format::upkeep::UpkeepImage;
 use crate::format::{POSITION_MAX, checkpoint, epoch_start, log_start};
-use crate::is_replayed_to_shard;
 use crate::state::epochs::Epochs;
+use crate::state::is_replayed_to_shard;
 use crate::state::partitions::Partitions;
-use crate::state::producers::{ProducerInfo, Producers};
+use crate::state::producers::Producers;
 use crate::state::transactions::Transactions;
-use crate::step::LogConfig;
+use crate::step::{LogConfig, ProducerInfo};
 use crate::store::segment::{ActiveSegment, Indexed, SealedSegment};
 
 /// Limit of the skipped offsets. No partition reaches it, unless the bytes are forged.

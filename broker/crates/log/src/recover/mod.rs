@@ -7,8 +7,21 @@
 //! old segment and never continues one, so it may crash at any point and run again. The files may have been read from
 //! the device's cache only, so the walked ones are flushed before the log serves anything.
 //!
-//! Every step reads a bounded piece and returns. `decide` says which entries survive in a lane with one copy, and
-//! `decide_replica` does so for a replica. `loss` finds missing files. `fold` derives the state of partitions and producers.
+//! | word | meaning |
+//! | --- | --- |
+//! | walk | A read of a segment from its first commit on, which checks every checksum. |
+//! | void | An entry that is still in its file, but that a later segment's header has truncated (*superseded*). |
+//! | attested | Known to have been durable, since a later header or the manifest records a durable end above it. |
+//! | torn tail | Incomplete commits at the end that are not attested. A crash may have interrupted their writes. |
+//! | leftover | A file that was in preparation, or spare. |
+//! | `at` | The index of a segment among those that were found. |
+//!
+//! This file gives the disk orders. Each reads a bounded `piece`. There are three parts:
+//!
+//! 1. `open` reads the headers and footers.
+//! 2. `survey` walks the segments without a footer. Then `decide` says which entries survive in a
+//!    lane with one copy, and `decide_replica` does so for a replica. `loss` finds missing files.
+//! 3. `replay` reads the survivors again, and `fold` derives the state of the lane from them.
 
 mod decide;
 mod decide_replica;
@@ -16,35 +29,32 @@ mod fold;
 mod loss;
 mod open;
 mod piece;
+mod replay;
+mod survey;
 pub mod walk;
 
 use std::rc::Rc;
 
 use corelog_base::io::disk::{DiskDone, DiskOrder, DiskPath, FileId};
-use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::io::memory::Memory;
 use corelog_base::lane_log::Resume;
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::ids::{Epoch, Lsn, Position};
-use decide::{Found, HeaderBounds, RecoveryDecision, decide};
-use decide_replica::decide_replica;
+use decide::{Found, HeaderBounds, RecoveryDecision};
 use fold::LogReplay;
-pub use walk::{Item, WalkedCommit, Walker};
+use walk::{Item, Walker};
 
 use crate::format::footer::{SegmentIndex, Trailer};
 use crate::format::manifest::Manifest;
 use crate::format::segment_header::SegmentHeader;
 use crate::format::upkeep::UpkeepImage;
 use crate::format::{COMMITS_START, blocks, name};
-use crate::repair::Gap;
 use crate::state::epochs::Epochs;
 use crate::state::partitions::Partitions;
 use crate::state::producers::Producers;
 use crate::state::snapshot::LaneSnapshot;
 use crate::state::transactions::Transactions;
-use crate::step::{
-    Common, Io, LogConfig, LogEvent, LogFailure, LossKind, LostFile, Purpose, RecoveryReport,
-    Replayed,
-};
+use crate::step::{Common, Io, LogConfig, LogFailure, LossKind, LostFile, Purpose, RecoveryReport};
 use crate::store::part_reader::PartReader;
 use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment};
 
@@ -187,6 +197,15 @@ pub struct Recovered {
     pub report: RecoveryReport,
 }
 
+/// A range of durable entries that recovery found to be incomplete.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Gap {
+    /// The segment, which should hold all entries from `first` up to `end`.
+    pub sequence: u64,
+    pub first: Lsn,
+    pub end: Lsn,
+}
+
 impl Recovery {
     /// `resume`: where the log has to continue. `snapshot`: replaces everything on disk.
     pub fn new(
@@ -277,7 +296,11 @@ impl Recovery {
             }
             Step::Walk(at) | Step::Replay(at) => {
                 let wanted = self.walker.as_ref().and_then(Walker::wants);
-                let Some(position) = wanted else { return self.on_walked(cx, at) };
+                let position = match (wanted, step) {
+                    (Some(position), _) => position,
+                    (None, Step::Walk(_)) => return self.on_surveyed(cx, at),
+                    (None, _) => return self.on_replayed(cx, at),
+                };
                 let end = self.segments[at].file_bytes / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
                 return self.order_read(cx, at, position, PIECE_BYTES.min(end - position));
             }
@@ -361,71 +384,6 @@ impl Recovery {
         Ok(())
     }
 
-    /// All headers and footers are read. Finds out which segments are void, and walks those without a footer.
-    fn begin_walks(&mut self, cx: &mut RecoveryContext<'_, '_>) {
-        self.find_missing_files();
-        // The log begins with the last segment that begins from a snapshot. All segments are void if this start does.
-        let is_first =
-            |segment: &FoundSegment| segment.header.is_some_and(|header| header.is_from_snapshot);
-        let voided = match self.snapshot {
-            Some(_) => self.segments.len(),
-            None => self.segments.iter().rposition(is_first).unwrap_or(0),
-        };
-        self.voided = self.segments.drain(..voided).collect();
-        let mut replaced = None;
-        self.voided.extend(self.segments.extract_if(.., |segment| {
-            let is_replaced = Some(segment.sequence) <= replaced;
-            replaced = replaced.max(segment.header.and_then(|header| header.replaces_through));
-            is_replaced
-        }));
-        let resume_at = self.resume.map(|resume| resume.at);
-        if cx.common.config.replicated {
-            // A truncation to LSN 0 begins a new log, too.
-            let void_from = decide::void_from(&self.header_bounds(), resume_at);
-            let voided = void_from.partition_point(|lsn| *lsn == Lsn(0));
-            self.voided.extend(self.segments.drain(..voided));
-        }
-        let bounds = self.header_bounds();
-        self.survey.superseded_from = decide::void_from(&bounds, None);
-        self.survey.void_from = decide::void_from(&bounds, resume_at);
-        self.walk_next(cx, 0);
-    }
-
-    fn header_bounds(&self) -> Vec<HeaderBounds> {
-        let mut bounds: Vec<_> = self.segments.iter().map(FoundSegment::header_bounds).collect();
-        if let Some(at) = self.attested_segment() {
-            bounds[at].durable_end = bounds[at].durable_end.max(self.manifest.durable_end);
-        }
-        bounds
-    }
-
-    /// Walks the next segment without a footer. Behind the last one, decides which entries survive.
-    fn walk_next(&mut self, cx: &mut RecoveryContext<'_, '_>, from: usize) {
-        for at in from..self.segments.len() {
-            if self.is_behind_lost_file(cx, at) {
-                self.segments[at].index = None;
-                continue;
-            }
-            let expected = self.survey.commits.last().map(|found| found.commit.end_lsn);
-            let void_from = self.survey.void_from[at];
-            let segment = &mut self.segments[at];
-            // The first LSN that a segment declares void is its own first LSN.
-            segment.expected = segment.header_bounds().supersedes.or(expected);
-            // A footer is ignored if a later segment declares some of its entries void.
-            segment.index = segment.index.take().filter(|index| index.end_lsn <= void_from.0);
-            if let Some(index) = &segment.index {
-                self.survey.commits.push(Found { segment: at, commit: whole(index) });
-                self.survey.has_unreadable_tail = false;
-                continue;
-            }
-            cx.common.counters.recoveries_scanned_segments += 1;
-            self.report.segments_scanned += 1;
-            self.walker = Some(segment.walker(&cx.common.config, false));
-            return self.order_step(cx, Step::Walk(at));
-        }
-        self.decide(cx);
-    }
-
     /// A part of a segment is in memory.
     fn on_part(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         let (position, part) = (self.reader.position(), self.reader.part(cx.io.memory));
@@ -443,249 +401,5 @@ impl Recovery {
             self.deliver_replays(cx);
         }
         self.order_step(cx, self.step);
-    }
-
-    /// A segment has been walked to its end.
-    fn on_walked(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
-        let walker = self.walker.take();
-        if let Step::Walk(_) = self.step {
-            let has_unreadable_tail = walker.is_some_and(|walker| walker.has_unreadable_tail())
-                || self.is_end_unreadable(at);
-            self.segments[at].has_unreadable_tail = has_unreadable_tail;
-            let survey = &mut self.survey;
-            let has_commits = survey.commits.last().is_some_and(|found| found.segment == at);
-            if has_commits || has_unreadable_tail {
-                // A later segment says where this one ends, so a damaged end does not matter.
-                survey.has_unreadable_tail =
-                    has_unreadable_tail && survey.superseded_from[at] == Lsn(u64::MAX);
-            }
-            self.walk_next(cx, at + 1);
-        } else {
-            self.replay.end_walk(self.decision.checkpoint == Some(at));
-            self.seal(cx, at);
-            self.replay_next(cx, at + 1);
-        }
-    }
-
-    /// Decides which entries survive, and begins to replay them.
-    fn decide(&mut self, cx: &mut RecoveryContext<'_, '_>) {
-        let is_replicated = cx.common.config.replicated;
-        if !is_replicated && self.may_have_lost_acked(&cx.common.config) {
-            return cx.common.fail(LogFailure::Recovery);
-        }
-        let bounds = self.header_bounds();
-        self.decision = match is_replicated {
-            true => self.decide_replica(&bounds),
-            false => decide(&bounds, &self.survey.commits),
-        };
-        self.decide_loss(is_replicated);
-        let epochs = self.survey.commits.iter().map(|found| found.commit.epoch_last);
-        self.epoch_seen = self.epoch_seen.max(epochs.max().unwrap_or(0));
-        let RecoveryDecision { commits_truncated, entries_corrupt, next_lsn, .. } = self.decision;
-        cx.common.counters.commits_truncated += commits_truncated;
-        cx.common.counters.torn_tails += u64::from(commits_truncated > 0);
-        cx.common.counters.corrupt_entries += entries_corrupt;
-        self.report.commits_truncated = commits_truncated;
-        self.report.entries_corrupt = entries_corrupt;
-        self.report.next_lsn = next_lsn;
-        self.survey.commits = Vec::new();
-        self.replay_next(cx, 0);
-    }
-
-    /// Decides where a replica's log ends. If the log is not readable up to where it should continue, it will not
-    /// continue there, and must report all unreadable entries.
-    fn decide_replica(&self, bounds: &[HeaderBounds]) -> RecoveryDecision {
-        let Survey { commits, void_from, superseded_from, has_unreadable_tail } = &self.survey;
-        let mut decision = decide_replica(bounds, void_from, commits, *has_unreadable_tail);
-        if self.resume.is_some_and(|resume| decision.next_lsn < resume.at) {
-            let all = decide_replica(bounds, superseded_from, commits, *has_unreadable_tail);
-            decision.unreadable_end = all.unreadable_end;
-        }
-        decision
-    }
-
-    /// Replays the next segment: from its footer, or by another walk. Behind the last one, flushes the walked files.
-    fn replay_next(&mut self, cx: &mut RecoveryContext<'_, '_>, from: usize) {
-        for at in from..self.segments.len() {
-            let segment = &self.segments[at];
-            self.replay.begin(&self.decision, at, segment.empty());
-            let needs_walk = match &segment.index {
-                Some(index) => {
-                    self.replay.on_index(cx.partitions, index);
-                    // Without a later checkpoint, the producers are found in the entries of this segment only.
-                    let checkpoint = self.decision.checkpoint;
-                    index.replay_end > 0 || checkpoint.is_none_or(|segment| segment <= at)
-                }
-                None => self.replay.has_commits(),
-            };
-            if needs_walk {
-                self.replay.begin_walk();
-                self.walker = Some(segment.walker(&cx.common.config, true));
-                return self.order_step(cx, Step::Replay(at));
-            }
-            self.seal(cx, at);
-        }
-
-        let records_max = u64::from(cx.common.config.records_per_entry_max);
-        cx.common.counters.corrupt_ranges +=
-            self.replay.end(cx.partitions, self.decision.next_lsn, records_max);
-        cx.partitions.offset_floor = self.replay.offset_floor();
-
-        // Unreadable entries may contain batches of forgotten producers, so that a retry would look new. The producer
-        // of such a retry must learn that the outcome is unknown.
-        let has_lost = !cx.common.config.replicated && self.decision.entries_corrupt > 0;
-        if has_lost || self.replay.has_missed() {
-            let now = self.replay.time_last().max(cx.io.now.wall.0);
-            self.replay.forget_producers(&cx.common.config, now);
-        }
-
-        self.order_step(cx, Step::Flush(0));
-    }
-
-    /// Adds a replayed segment to the sealed ones.
-    fn seal(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
-        let segment = &self.segments[at];
-        let mut sealed = match (&segment.index, segment.trailer) {
-            (Some(index), Some(trailer)) => {
-                let mut sealed = segment.seal(index.clone(), IndexLocation::Footer(trailer));
-                // The footer has the index, so it need not stay in memory.
-                sealed.index = None;
-                sealed
-            }
-            _ => {
-                let mut sealed = self.replay.seal(cx.partitions);
-                if self.decision.entries_corrupt > 0 {
-                    // No footer is written to a segment that may have lost durable entries.
-                    let is_incomplete = !cx.common.config.replicated
-                        && self.decision.damaged_segments.contains(&at);
-                    sealed.index_location = if is_incomplete {
-                        IndexLocation::Incomplete
-                    } else {
-                        IndexLocation::MemoryForGood
-                    };
-                    // A replica's log has no gap, so an empty segment matters only if it records a truncation.
-                    sealed.is_unused &=
-                        cx.common.config.replicated && segment.header_bounds().supersedes.is_none();
-                }
-                sealed
-            }
-        };
-
-        sealed.replaces_through = segment.header.and_then(|header| header.replaces_through);
-        sealed.rewrites = segment.header.map_or(0, |header| header.rewrites);
-        self.sealed.push(sealed);
-    }
-
-    /// Hands the entries to the shard that only the shard understands.
-    fn deliver_replays(&mut self, cx: &mut RecoveryContext<'_, '_>) {
-        for (header, body) in self.replay.take_replays() {
-            let slot = cx.io.memory.allocate(body.len());
-            cx.io.memory.bytes_mut(slot)[..body.len()].copy_from_slice(&body);
-            cx.common.events.push_back(LogEvent::Replayed(Replayed {
-                lsn: header.lsn,
-                epoch: header.epoch,
-                kind: header.kind.to_wire(),
-                partition: header.partition,
-                append_time: header.append_time,
-                body: Piece::new(slot, 0, body.len()),
-            }));
-        }
-    }
-
-    /// Returns the state with which the log continues.
-    pub fn finish(mut self, cx: &mut RecoveryContext<'_, '_>) -> Recovered {
-        self.reader.release(cx.io.memory);
-        let config = &cx.common.config;
-
-        // A rewritten segment also stands for the sequences of the segments that it has replaced.
-        let last = self.segments.last().or(self.voided.last());
-        let next_sequence = last.map_or(0, |last| {
-            last.header.and_then(|header| header.replaces_through).unwrap_or(last.sequence) + 1
-        });
-
-        let append_time = self.replay.time_last();
-        let mut producers = self.replay.take_producers();
-        let mut epochs = self.replay.take_epochs();
-        if let Some(snapshot) = &self.snapshot {
-            snapshot.apply(
-                cx.partitions,
-                &mut producers,
-                &mut epochs,
-                &mut self.replay.transactions,
-            );
-            self.decision.next_lsn = snapshot.first();
-            self.report.next_lsn = snapshot.first();
-        }
-
-        // Void segments stay in front of the list, so that the cleaner removes their files.
-        let voided = self.voided.iter().map(|segment| {
-            let index = SegmentIndex { commits_end: COMMITS_START, ..SegmentIndex::default() };
-            segment.seal(index, IndexLocation::MemoryForGood)
-        });
-
-        let (next_lsn, accepted) = (self.decision.next_lsn, self.report.accepted);
-        self.report.epoch = match config.replicated {
-            true => epochs.last(),
-            false => Epoch(self.epoch_seen + 1),
-        };
-        self.report.writable = true;
-
-        // An earlier truncation may have dropped acknowledged entries. That bound holds until the log has grown past
-        // it.
-        let header = self.segments.last().and_then(|last| last.header);
-        let unreplaced = header.and_then(|header| header.unreplaced);
-        let unreadable = self.decision.unreadable_end.map(|end| Position { epoch: accepted, end });
-
-        Recovered {
-            next_lsn,
-            epoch: self.report.epoch,
-            epochs,
-            append_time,
-            producers,
-            upkeep: self
-                .snapshot
-                .as_ref()
-                .map_or(&self.replay.upkeep, |snapshot| snapshot.upkeep())
-                .clone(),
-            transactions: std::mem::take(&mut self.replay.transactions),
-            sealed: voided.chain(std::mem::take(&mut self.sealed)).collect(),
-            // No new segment gets the sequence of a lost one.
-            next_sequence: next_sequence
-                .max(self.manifest.newest_sequence().map_or(0, |newest| newest + 1)),
-            is_from_snapshot: self.snapshot.is_some(),
-            accepted,
-            unreplaced: unreplaced.filter(|position| position.end > next_lsn).max(unreadable),
-            gap: self.gap(),
-            resume: self.resume,
-            report: self.report,
-        }
-    }
-
-    /// The gap in the durable entries, if a repair can fill it. A segment with a footer is no candidate: it was intact
-    /// when the footer was written, and was not walked.
-    fn gap(&self) -> Option<Gap> {
-        let missing = self.decision.missing?;
-        let segment = self.segments.get(missing.segment).filter(|found| found.index.is_none())?;
-        Some(Gap { sequence: segment.sequence, first: missing.first, end: missing.end })
-    }
-}
-
-/// Describes a segment with a footer as a single intact commit.
-fn whole(index: &SegmentIndex) -> WalkedCommit {
-    WalkedCommit {
-        position: COMMITS_START,
-        number: 0,
-        end_position: index.commits_end,
-        first_lsn: Lsn(index.first_lsn),
-        end_lsn: Lsn(index.end_lsn),
-        whole_end: Lsn(index.end_lsn),
-        durable_end: Lsn(index.end_lsn),
-        epoch_first: index.epoch_last,
-        epoch_last: index.epoch_last,
-        lost: 0,
-        damaged: 0,
-        has_checkpoint: true,
-        bound: true,
-        header: None,
     }
 }

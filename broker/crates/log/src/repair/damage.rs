@@ -8,30 +8,40 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::Lsn;
 
-use super::scrub::Scrub;
-use super::{Gap, Outcome, Repair, RepairContext, Target};
+use super::scrub::{SCRUB_READ_BYTES, Scrub};
+use super::{Outcome, Repair, RepairContext, Target};
+use crate::read::{ReadContext, Reads};
+use crate::recover::Gap;
 use crate::state::tail::Tail;
-use crate::step::{Common, LogEvent};
+use crate::step::{Common, LaneRead, LogEvent};
 use crate::store::segment::SealedSegment;
 use crate::store::segments::Segments;
 
 #[derive(Debug, Default)]
 pub struct Damage {
-    /// Durable entries that were found to be unreadable since the start. True: another replica may have the entry.
-    pub corrupt: BTreeMap<Lsn, bool>,
-    pub gap: GapState,
+    /// Durable entries that were found to be unreadable since the start.
+    corrupt: BTreeMap<Lsn, Corruption>,
+    gap: GapState,
     /// The repair in progress, of one segment.
-    pub repair: Option<Box<Repair>>,
-    pub scrub: Scrub,
+    repair: Option<Box<Repair>>,
+    scrub: Scrub,
     /// A corrupt entry that only a rewrite of its segment can repair, and since when it waits for the cleaner.
-    pub needs_rewrite: Option<(Lsn, Monotonic)>,
+    needs_rewrite: Option<(Lsn, Monotonic)>,
     /// The log is running, so that its cleaner can take a repair over.
     has_cleaner: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Corruption {
+    /// Another replica may have the entry.
+    Repairable,
+    /// The lane has one copy, or a repair was given up.
+    Permanent,
+}
+
 /// Durable entries that recovery has found to be missing.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum GapState {
+enum GapState {
     #[default]
     None,
     Missing(Gap),
@@ -40,6 +50,37 @@ pub enum GapState {
 }
 
 impl Damage {
+    pub fn on_recovered(&mut self, gap: Option<Gap>) {
+        self.gap = gap.map_or(GapState::None, GapState::Missing);
+    }
+
+    /// Whether the log lacks entries that a repair may bring, or has brought for the next recovery.
+    pub fn has_gap(&self) -> bool {
+        self.gap != GapState::None
+    }
+
+    /// `None` if the entry is not known to be corrupt.
+    pub fn is_repairable(&self, lsn: Lsn) -> Option<bool> {
+        self.corrupt.get(&lsn).map(|kind| *kind == Corruption::Repairable)
+    }
+
+    /// The corrupt entry that waits for the cleaner, and since when.
+    pub fn needs_rewrite(&self) -> Option<(Lsn, Monotonic)> {
+        self.needs_rewrite
+    }
+
+    pub fn repair(&self) -> Option<&Repair> {
+        self.repair.as_deref()
+    }
+
+    pub fn scrub(&self) -> &Scrub {
+        &self.scrub
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.repair().map_or(0, Repair::held_bytes)
+    }
+
     /// The first corrupt entry.
     pub fn first_corrupt(&self) -> Option<Lsn> {
         self.corrupt.first_key_value().map(|(lsn, _)| *lsn)
@@ -52,7 +93,8 @@ impl Damage {
 
     /// The first corrupt entry that can still be repaired.
     pub fn next_repairable(&self) -> Option<Lsn> {
-        self.corrupt.iter().find(|(_, is_repairable)| **is_repairable).map(|(lsn, _)| *lsn)
+        let mut corrupt = self.corrupt.iter();
+        corrupt.find(|(_, kind)| **kind == Corruption::Repairable).map(|(lsn, _)| *lsn)
     }
 
     /// Notes a corrupt entry that was durable. This is not recorded on disk: the next recovery or read finds it again.
@@ -60,7 +102,9 @@ impl Damage {
         if self.corrupt.contains_key(&lsn) {
             return;
         }
-        self.corrupt.insert(lsn, common.config.replicated);
+        let kind =
+            if common.config.replicated { Corruption::Repairable } else { Corruption::Permanent };
+        self.corrupt.insert(lsn, kind);
         self.scrub.forget_last_search();
         let sequence = segments.sequence_of(lsn);
         common.events.push_back(LogEvent::Damaged { lsn, sequence });
@@ -76,9 +120,31 @@ impl Damage {
             (None, Some(active)) => (active.first_lsn, tail.durable_end),
             (None, None) => return,
         };
+        // If a corrupt entry is known here, its repair checks the whole segment anyway.
         if first < end && self.next_corrupt(first).is_none_or(|corrupt| corrupt >= end) {
             self.scrub.search(sequence, first, end);
         }
+    }
+
+    /// Orders the next read of the scrub, whose deadline has come.
+    pub fn advance_scrub(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_>) {
+        let now = cx.io.now.monotonic;
+        let Some(from) = self.scrub.next_read(cx.segments, cx.tail, now) else { return };
+        let read = match reads.read_lane_from_disk(cx, from, SCRUB_READ_BYTES, false) {
+            LaneRead::Waiting(read) => Some(read),
+            _ => None,
+        };
+        self.scrub.on_ordered(read, now);
+    }
+
+    pub fn on_scrub_read(
+        &mut self,
+        common: &mut Common,
+        segments: &Segments,
+        answer: LaneRead,
+        now: Monotonic,
+    ) {
+        self.scrub.on_read(common, segments, answer, now);
     }
 
     /// The segment that holds this entry, once all its entries are durable. Of the active segment, only the durable part.
@@ -198,20 +264,22 @@ impl Damage {
             // Below a lane checkpoint, the replicas may have different versions of an entry.
             Outcome::GivenUp(from) if self.has_cleaner && from < tail.upkeep.cleanable_end() => {
                 self.corrupt.retain(|lsn, _| *lsn >= from || !corrupt.contains(lsn));
-                self.corrupt.insert(from, true);
+                self.corrupt.insert(from, Corruption::Repairable);
                 self.needs_rewrite = Some((from, cx.io.now.monotonic));
                 return;
             }
             Outcome::GivenUp(from) => {
                 cx.common.counters.repairs_given_up += 1;
                 for lsn in corrupt {
-                    match *lsn < from {
-                        true => self.corrupt.remove(lsn),
-                        false => self.corrupt.insert(*lsn, false),
-                    };
+                    // The repair goes in the order of LSNs, so the earlier entries are intact now.
+                    if *lsn < from {
+                        self.corrupt.remove(lsn);
+                    } else {
+                        self.corrupt.insert(*lsn, Corruption::Permanent);
+                    }
                 }
                 if !is_gap {
-                    self.corrupt.insert(from, false);
+                    self.corrupt.insert(from, Corruption::Permanent);
                     let event = LogEvent::Unrepairable { lsn: from, sequence };
                     cx.common.events.push_back(event);
                     return;
@@ -235,7 +303,9 @@ impl Damage {
     pub fn give_up_rewrite(&mut self, common: &mut Common, segments: &Segments) {
         let Some((lsn, _)) = self.needs_rewrite.take() else { return };
         let end = segments.sealed_with(lsn).map_or(Lsn(u64::MAX), |sealed| sealed.end_lsn);
-        self.corrupt.range_mut(lsn..end).for_each(|(_, is_repairable)| *is_repairable = false);
+        for (_, kind) in self.corrupt.range_mut(lsn..end) {
+            *kind = Corruption::Permanent;
+        }
         common.counters.repairs_given_up += 1;
         common
             .events

@@ -1,4 +1,10 @@
 //! Drives a repair, from one disk completion or answer of another replica to the next.
+//!
+//! ```text
+//! Walking ─ Reading the damaged range ─ Waiting, for each missing entry ─ Writing ─ Flushing
+//!    ▲──────────────────────────────────────────────────────────────────────────────────┘
+//! ```
+//! The repair is over when a walk reaches the end of the segment, or a range cannot be rebuilt.
 
 use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::io::memory::{Memory, Piece};
@@ -74,6 +80,8 @@ impl Repair {
         if self.stage == Stage::Reading {
             return self.rebuild_commit(cx);
         }
+
+        // The finder notices where a commit is damaged, or does not continue the one before.
         let finder = &mut self.finder;
         let part = self.reader.part(cx.io.memory);
         self.walker.feed(self.reader.position(), part, &mut |item| {
@@ -88,6 +96,7 @@ impl Repair {
     fn on_walked(&mut self, cx: &mut RepairContext<'_, '_>) {
         self.finder.on_end();
         let Some(range) = self.finder.take_found() else {
+            // All entries are intact. Blocks between them may still be unreadable.
             let end = self.finder.position();
             match self.bad_blocks.iter().position(|block| *block < end) {
                 Some(at) => self.write_zeros(cx, at),
@@ -95,10 +104,13 @@ impl Repair {
             }
             return;
         };
+
+        // Without a known end, the range reaches to the end of the file, and most of it is unused.
         let bytes = if range.is_closed { range.room } else { range.room.min(TAIL_BYTES) };
         let known = self.finder.epoch().map(|epoch| Epochs::of_one(Epoch(epoch)));
         let epochs = self.target.epochs.clone().or(known);
         let (position, has_header) = (range.position, range.header.is_some());
+
         // The first commit of a segment contains a checkpoint of this replica, which no other one can supply. And an
         // entry can only be verified by the commit's digest or its epoch.
         let is_provable =
@@ -108,6 +120,7 @@ impl Repair {
         if !is_provable || bytes == 0 || bytes > RANGE_BYTES_MAX {
             return self.give_up();
         }
+
         self.stage = Stage::Reading;
         self.read(cx, position, bytes);
     }
@@ -154,6 +167,9 @@ impl Repair {
                 self.new = None;
                 self.new_bytes = 0;
                 cx.common.counters.bytes_repaired += bytes;
+
+                // The entries may lie at other positions now, and the write heals the blocks below
+                // it.
                 cx.reads.forget_places(cx.io.memory, self.target.sequence);
                 let written = position..position + bytes;
                 self.bad_blocks.retain(|block| !written.contains(block));

@@ -17,6 +17,16 @@
 //! This is the only place that overwrites blocks with durable bytes. It writes the same bytes again, so it does not
 //! matter which version of a block survives a power cut.
 //!
+//! | word | meaning |
+//! | --- | --- |
+//! | target | The segment under repair. |
+//! | damaged range | The bytes of the file where a commit should be, but no intact one is. |
+//! | gap | Durable entries that recovery has found missing. Not the cleaner's gap entry. |
+//! | salvage | To take the intact entries out of a damaged commit, so that only the others are requested. |
+//!
+//! `damage` knows the corrupt entries, and starts one repair at a time. `scrub` looks for more.
+//! `job` drives a repair: `find` locates each damaged range, and `rebuild` makes its commit again.
+//!
 //! [`LogEvent::EntryMissing`]: super::LogEvent::EntryMissing
 //! [`LogEvent::Unrepairable`]: super::LogEvent::Unrepairable
 //! [`Log::fill_missing`]: super::Log::fill_missing
@@ -40,15 +50,6 @@ use crate::recover::walk::Walker;
 use crate::state::epochs::Epochs;
 use crate::step::{Common, Io, LogEvent};
 use crate::store::part_reader::PartReader;
-
-/// A range of durable entries that recovery found to be incomplete.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Gap {
-    /// The segment, which should hold all entries from `first` up to `end`.
-    pub sequence: u64,
-    pub first: Lsn,
-    pub end: Lsn,
-}
 
 /// A segment with corrupt or missing entries.
 #[derive(Debug)]

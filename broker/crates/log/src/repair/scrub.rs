@@ -4,6 +4,9 @@
 //!
 //! It reads as a follower would, releases the memory at once, and keeps to the configured speed. A corrupt entry is
 //! reported like any other ([`crate::Log::readable_end`], [`crate::LogEvent::Damaged`]).
+//!
+//! The same reads also do a *search*. A consumer's read only learns that a segment is damaged, but
+//! a repair needs the LSN. The scrub then jumps to that segment, and reads it at full speed.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
@@ -74,6 +77,8 @@ impl Scrub {
 
     /// The LSN from which to read now. `None`: all segments have been read, and the scrub rests.
     pub fn next_read(&mut self, segments: &Segments, tail: &Tail, now: Monotonic) -> Option<Lsn> {
+        // The next entry may have been dropped meanwhile. The scrub goes on with the next segment
+        // then.
         let next = self.next;
         let mut sealed = segments.sealed_with_entries();
         let sealed = sealed.find(|sealed| sealed.end_lsn.min(tail.durable_end) > next);
@@ -83,6 +88,8 @@ impl Scrub {
             self.next = next.max(first_lsn);
             return Some(self.next);
         }
+
+        // The end is reached. The next round begins at the oldest segment.
         let oldest = segments.sealed_with_entries().next();
         self.next = oldest.map_or(Lsn(0), |oldest| oldest.first_lsn);
         self.damage_search_end = None;
@@ -122,6 +129,7 @@ impl Scrub {
                     SCRUB_READ_BYTES,
                 )
             }
+            // The read is repeated after the usual pause.
             _ => (self.next, SCRUB_READ_BYTES),
         };
 
@@ -133,6 +141,7 @@ impl Scrub {
             self.damage_search_end = None;
         }
 
+        // The pause is the time that these bytes may take at the configured speed.
         let rate = match self.damage_search_end {
             Some(_) => u64::MAX,
             None => common.config.scrub_bytes_per_second.max(1),

@@ -3,8 +3,15 @@
 //!
 //! Ages come from the index, which has a point for every two seconds of a partition. So a log start moves in time,
 //! wherever segments end and whatever else is in them.
+//!
+//! ```text
+//! wanted (here) ─ announced by an entry ─ committed (`state/starts.rs`) ─ space freed (`clean`)
+//! ```
+//! This file searches the segments, and `bucket` searches the records that have left the disks.
 
-use std::collections::{BTreeMap, VecDeque};
+pub mod bucket;
+
+use std::collections::BTreeMap;
 
 use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::io::memory::{Memory, Slot};
@@ -16,6 +23,7 @@ use crate::format::upkeep::ClockStep;
 use crate::format::{blocks, footer};
 use crate::state::clock::corrected_time_max;
 use crate::state::partitions::{Partition, Partitions};
+use crate::state::starts::{LogStarts, PendingStarts};
 use crate::step::{Common, Io, Purpose};
 use crate::store::segment::IndexLocation;
 use crate::store::segments::Segments;
@@ -23,19 +31,14 @@ use crate::store::segments::Segments;
 /// Footers whose findings share one entry. So space comes back while a long search is still going on.
 const FOOTERS_PER_ENTRY: usize = 16;
 
-pub type LogStarts = Vec<(PartitionId, Offset)>;
-
 #[derive(Debug, Default)]
 pub struct Retainer {
     /// Log starts for the leader's next entry.
     wanted: BTreeMap<PartitionId, Offset>,
-    /// Appended log starts with the LSN of their entry, until it is committed.
-    uncommitted: VecDeque<(Lsn, LogStarts)>,
+
     footer: Footer,
     /// Footers that were read since the first of `wanted`.
     footers_read: usize,
-    /// The entry that held back `wanted` was committed, and no tick has run since.
-    is_unblocked: bool,
 }
 
 /// The footer in which the oldest records of some partitions are looked up.
@@ -84,8 +87,8 @@ impl Retainer {
     }
 
     /// The log starts to append now. One entry is in flight at a time.
-    pub fn due(&self) -> Option<LogStarts> {
-        let is_ready = self.uncommitted.is_empty() && matches!(self.footer, Footer::None);
+    pub fn due(&self, pending: &PendingStarts) -> Option<LogStarts> {
+        let is_ready = !pending.has_log_starts() && matches!(self.footer, Footer::None);
         let starts = self.wanted.iter().map(|(partition, start)| (*partition, *start));
         (is_ready && !self.wanted.is_empty()).then(|| starts.collect())
     }
@@ -98,34 +101,6 @@ impl Retainer {
     pub fn clear_wanted(&mut self) {
         self.wanted.clear();
         self.footers_read = 0;
-    }
-
-    /// An entry with these log starts was appended, or copied from the leader.
-    pub fn on_appended(&mut self, partitions: &mut Partitions, lsn: Lsn, starts: LogStarts) {
-        for (partition, start) in &starts {
-            let partition = partitions.ensure(*partition);
-            partition.log_start_announced = partition.log_start_announced.max(*start);
-            partition.next_offset = partition.next_offset.max(*start);
-        }
-        if !starts.is_empty() {
-            self.uncommitted.push_back((lsn, starts));
-        }
-    }
-
-    /// Returns the log starts of the next entry below `committed_end`.
-    pub fn pop_committed(&mut self, committed_end: Lsn) -> Option<LogStarts> {
-        let (_, starts) = self.uncommitted.pop_front_if(|(lsn, _)| *lsn < committed_end)?;
-        self.is_unblocked |= self.has_wanted();
-        Some(starts)
-    }
-
-    /// True if log starts have waited for the previous entry, and need not wait for the regular tick too.
-    pub fn wants_tick(&self) -> bool {
-        self.is_unblocked
-    }
-
-    pub fn on_tick(&mut self) {
-        self.is_unblocked = false;
     }
 
     pub fn is_reading(&self, segment: u64) -> bool {
@@ -269,12 +244,16 @@ impl Retainer {
         cutoff: i64,
         LaneTime { now, steps }: LaneTime<'_>,
     ) -> bool {
+        // The search begins with the point that contains the log start.
         let start = self.start_of(partition).0;
         let first = points.partition_point(|point| point.offset <= start).saturating_sub(1);
         let time_of = |at: usize| {
             let next = points.get(at + 1).map_or(end.lsn, |next| Lsn(next.lsn));
             corrected_time_max(steps, Lsn(points[at].lsn)..next, points[at].time, now)
         };
+
+        // The log start moves to the first point that is young enough. Its time spares the next
+        // ticks this search.
         let oldest = (first..points.len()).find(|at| time_of(*at) >= cutoff);
         if oldest.unwrap_or(points.len()) > first {
             self.request(partition, Offset(oldest.map_or(end.offset, |at| points[at].offset)));

@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
-use crate::step::{PartitionBounds, Retention};
-use crate::tier::Tiering;
+use crate::format::checkpoint::PartitionImage;
+use crate::step::{PartitionBounds, Retention, Tiering};
 
 /// A batch in the tail cache: offsets from `base` up to `next`, and its place in a commit.
 #[derive(Clone, Copy, Debug)]
@@ -250,5 +250,55 @@ impl Partitions {
             self.list.push(Partition::new(id));
         }
         at
+    }
+
+    /// Adds a partition, or sets its retention. Returns whether that replaces a different
+    /// retention.
+    pub fn open(&mut self, id: PartitionId, retention: Retention) -> bool {
+        let is_new = self.find(id).is_none();
+        let floor = self.offset_floor;
+        let partition = self.ensure(id);
+        if is_new {
+            // The partition may only seem new, because all its entries are lost. No offset is used
+            // twice (I4).
+            partition.next_offset = floor;
+            partition.committed_end = floor;
+        }
+        partition.retention.replace(retention).is_some_and(|former| former != retention)
+    }
+
+    /// The partitions that are not deleted.
+    pub fn existing(&self) -> impl Iterator<Item = &Partition> {
+        self.list.iter().filter(|partition| !partition.deleted)
+    }
+
+    /// Bounds of all partitions at this moment, for checkpoints and footers.
+    pub fn states(&self) -> Vec<PartitionImage> {
+        let image = |partition: &Partition| PartitionImage {
+            partition: partition.id.0,
+            deleted: u32::from(partition.deleted),
+            // A log start entry before this image may say it already. The next recovery does not read that entry.
+            log_start: partition.log_start.max(partition.log_start_announced).0,
+            next_offset: partition.next_offset.0,
+        };
+        // A deleted partition is forgotten once its last byte is gone. Its id is never used again.
+        let is_kept = |partition: &&Partition| !partition.is_gone();
+        self.list.iter().filter(is_kept).map(image).collect()
+    }
+
+    /// Returns the [`Self::states`] without the effects of uncommitted entries.
+    pub fn committed_states(&self) -> Vec<PartitionImage> {
+        let written = self
+            .list
+            .iter()
+            .filter(|partition| !partition.deleted && partition.committed_end.0 > 0);
+        written
+            .map(|partition| PartitionImage {
+                partition: partition.id.0,
+                deleted: 0,
+                log_start: partition.log_start.0,
+                next_offset: partition.committed_end.0,
+            })
+            .collect()
     }
 }

@@ -2,10 +2,11 @@
 //! next. The snapshot is the checkpoint at the beginning of the leader's oldest segment. It stands for all entries
 //! below, which are committed.
 //!
-//! The follower drops its whole log for it. One durable record decides that: the header of the segment with which the
-//! new log begins. Until it is durable, the old log is unchanged. Afterwards nothing of the old log counts. Until the
-//! checkpoint is durable as well, the log is empty, and [`crate::Log::unreadable_end`] reports that this replica may have
-//! acknowledged all entries below.
+//! The follower drops its whole log for it. One durable record decides that: the header of the
+//! segment with which the new log begins. Until it is durable, the old log is unchanged. Afterwards
+//! nothing of the old log counts. Until the checkpoint is durable as well, the log is empty, and
+//! [`crate::Log::unreadable_end`] reports that this replica may have acknowledged all entries
+//! below.
 
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};

@@ -5,7 +5,10 @@ use corelog_protocol::ids::{Epoch, Lsn};
 
 use super::clock::LaneClock;
 use super::epochs::Epochs;
+use super::partitions::Partitions;
+use super::producers::Producers;
 use super::transactions::Transactions;
+use crate::format::checkpoint::CheckpointImage;
 use crate::format::upkeep::UpkeepImage;
 
 pub struct Tail {
@@ -42,7 +45,27 @@ impl Tail {
 
     /// Advances the append time for an entry that the leader appends now.
     pub fn advance_time(&mut self, now: Now) {
-        let time = self.clock.read(now, self.append_time);
+        let time = self.read_clock(now);
         self.append_time = if self.append_time == 0 { time } else { self.append_time.max(time) };
+    }
+
+    /// Returns the lane's time, in ms since the Unix epoch. See [`LaneClock::read`].
+    pub fn read_clock(&mut self, now: Now) -> i64 {
+        self.clock.read(now, self.append_time)
+    }
+
+    /// The state of the lane in front of its next entry.
+    pub fn checkpoint_image(
+        &self,
+        partitions: &Partitions,
+        producers: &Producers,
+    ) -> CheckpointImage {
+        CheckpointImage {
+            partitions: partitions.states(),
+            producers: producers.image(),
+            epochs: self.epochs.images(),
+            upkeep: self.upkeep.clone(),
+            transactions: self.transactions.image(),
+        }
     }
 }

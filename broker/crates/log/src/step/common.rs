@@ -11,14 +11,14 @@ use super::config::LogConfig;
 use super::counters::LogCounters;
 use super::event::{LogEvent, LogFailure, ReadId};
 use super::io::Io;
-use crate::store::prepare::Spare;
 
 /// Why a disk order was given. Decides which part of the log handles its completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
     /// Number of the commit.
     CommitWrite(u64),
-    /// Number of the flush, from [`Pipeline::next_flush`](crate::write::flush::Pipeline::next_flush).
+    /// Number of the flush, from
+    /// [`Pipeline::next_flush`](crate::write::flush::Pipeline::next_flush).
     CommitFlush(u64),
     ZeroFill,
     Prepare,
@@ -136,11 +136,6 @@ impl Common {
     /// Purposes of the orders in flight.
     pub fn purposes(&self) -> impl Iterator<Item = Purpose> {
         self.orders.iter().map(|ordered| ordered.purpose)
-    }
-
-    /// Closes and removes a spare file. If that fails, the next start removes it, because of its `.new` name.
-    pub fn discard_spare(&mut self, io: &mut Io<'_>, spare: Spare) {
-        self.order(io, Purpose::CloseSpare(spare.sequence), DiskOrder::Close { file: spare.file });
     }
 
     /// An order in flight that a roll has to wait for.

@@ -7,10 +7,10 @@ use corelog_base::limits::{
     GATHER_BYTES_DEFAULT, LANE_TRANSACTION_ITEMS_MAX, PRODUCER_IDLE_MS_MAX, PRODUCERS_MAX,
     RETENTION_EVERY_MS, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, UNCOMMITTED_MAX,
 };
+use corelog_history::Bucket;
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId};
 
 use super::settings::LogSettings;
-use crate::tier::BucketAccess;
 
 /// How long, and how much of, a partition is kept. By size, up to a segment more may stay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -45,6 +45,37 @@ pub enum Thinning {
     AbortedRecords,
 }
 
+/// Where the records of a partition are kept, if the cluster has a bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Tiering {
+    /// On the disks, and in the backup. For partitions that the cleaner thins, and for those with state.
+    #[default]
+    Backup,
+    /// On the disks, and in the history.
+    Copied,
+    /// In the history, and on the disks for a time in ms, or up to a size. A time of `None` is the bucket's default.
+    Evicted { age_ms: Option<u64>, bytes: Option<u64> },
+}
+
+/// The bucket, as the metadata allows a log to use it.
+#[derive(Clone, Debug)]
+pub struct BucketAccess {
+    pub bucket: Bucket,
+    /// The generation of the cluster's claim. `None`: the log may only read.
+    pub generation: Option<u64>,
+    /// Changes when an empty bucket replaces a lost one.
+    pub founder: ClusterId,
+    pub may_evict: bool,
+    /// Local retention of the partitions without their own, in ms.
+    pub local_age_ms: u64,
+    /// Size at which a pack is stored. An upload holds up to twice as much memory.
+    pub pack_bytes: usize,
+    /// Speed at which old records are uploaded. New ones are not limited.
+    pub bytes_per_second: u64,
+    /// Interval at which the leader looks for expired records and dead objects in the bucket.
+    pub upkeep_every: Nanos,
+}
+
 /// One flat list, since these are independent settings, and most places need only one or two of them.
 #[derive(Clone, Debug)]
 pub struct LogConfig {
@@ -52,8 +83,8 @@ pub struct LogConfig {
     pub directory: DirectoryId,
     pub cluster: ClusterId,
     pub incarnation: Incarnation,
-    /// The lane has several replicas, and this is the log of one of them: see `replica.rs`. False for a lane with one
-    /// copy.
+    /// The lane has several replicas, and this is the log of one of them: see `wiring/replica.rs`.
+    /// False for a lane with one copy.
     pub replicated: bool,
     /// Go on without the entries of files that are missing or outdated. A lane with one copy otherwise refuses to start.
     pub accepts_lost_files: bool,
@@ -61,7 +92,8 @@ pub struct LogConfig {
     pub must_exist: bool,
     /// `None` if the cluster has no bucket.
     pub bucket: Option<BucketAccess>,
-    /// Owner in the numbers of this log's disk orders ([`crate::OpIds`]). Unique among the logs of a shard.
+    /// Owner in the numbers of this log's disk orders ([`crate::OpIds`]). Unique among the logs of
+    /// a shard.
     pub owner: u16,
     /// Size of a segment file once the sizes have grown, in bytes.
     pub segment_bytes: u64,
@@ -113,25 +145,6 @@ pub struct LogConfig {
     pub fill_commit_bytes_max: usize,
 }
 
-impl crate::Log {
-    /// Takes over the limits that are shares of a shard's memory and disk.
-    ///
-    /// Memory above a lower share is not taken back, but is not used again once it is free. The bound of the producers
-    /// holds from the next epoch on.
-    pub fn take_shares_of(&mut self, other: &LogConfig) {
-        let config = &mut self.common.config;
-        config.commits_in_flight_max = other.commits_in_flight_max;
-        config.producers_max = other.producers_max;
-        config.uncommitted_max = other.uncommitted_max;
-        config.transaction_items_max = other.transaction_items_max;
-        config.tail_cache_bytes = other.tail_cache_bytes;
-        config.read_bytes_max = other.read_bytes_max;
-        config.scrub_bytes_per_second = other.scrub_bytes_per_second;
-        config.key_table_bytes = other.key_table_bytes;
-        config.check();
-    }
-}
-
 impl LogConfig {
     /// Configures a log that has these settings to itself. A shard then lowers the limits that its lanes share.
     pub fn new(
@@ -175,6 +188,19 @@ impl LogConfig {
             key_table_bytes: 16 << 20,
             fill_commit_bytes_max: 16 << 10,
         }
+    }
+
+    /// Takes over the limits that are shares of a shard's memory and disk.
+    pub(crate) fn take_shares_of(&mut self, other: &Self) {
+        self.commits_in_flight_max = other.commits_in_flight_max;
+        self.producers_max = other.producers_max;
+        self.uncommitted_max = other.uncommitted_max;
+        self.transaction_items_max = other.transaction_items_max;
+        self.tail_cache_bytes = other.tail_cache_bytes;
+        self.read_bytes_max = other.read_bytes_max;
+        self.scrub_bytes_per_second = other.scrub_bytes_per_second;
+        self.key_table_bytes = other.key_table_bytes;
+        self.check();
     }
 
     /// # Panics

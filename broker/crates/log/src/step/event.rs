@@ -5,7 +5,7 @@ use corelog_base::io::time::Monotonic;
 use corelog_protocol::entry::EntryError;
 use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
 
-use crate::state::producers::ProducerInfo;
+use super::producer_info::ProducerInfo;
 
 /// The body of an entry to append. Its first 4 bytes are the CRC32C of the rest, whatever the kind.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,8 @@ pub struct NewEntry<'a> {
     /// The caller has verified the body's CRC in this step. Otherwise `append` verifies it on the copy, which is in the
     /// CPU cache by then.
     pub crc_checked: bool,
-    /// Producer id, epoch and sequence of a batch. The caller has asked [`crate::Log::deduplicate`] before.
+    /// Producer id, epoch and sequence of a batch. The caller has asked
+    /// [`crate::Producers::deduplicate`] before.
     pub producer: Option<ProducerInfo>,
     /// A client waits until the entry is durable. A commit without such an entry lingers, to gather more.
     pub awaited: bool,
@@ -240,8 +241,9 @@ pub struct RecoveryReport {
     pub writable: bool,
     /// Replicated lanes only: highest epoch that this log has accepted.
     pub accepted: Epoch,
-    /// Replicated lanes only: the log continues where [`crate::Log::start_at`] said. False: it is dormant, since no
-    /// position was given, or it is not readable that far, or it has accepted a later epoch.
+    /// Replicated lanes only: the log continues where [`crate::Log::start_at`] said. False: it is
+    /// dormant, since no position was given, or it is not readable that far, or it has accepted a
+    /// later epoch.
     pub resumed: bool,
 }
 
@@ -301,7 +303,8 @@ pub enum LogEvent {
     FileLost(LostFile),
     /// An entry for the shard. Sent in the order of LSNs, before `Recovered`.
     Replayed(Replayed),
-    /// A dormant log is open again: the position and epoch given to [`crate::Log::resume`] are durable.
+    /// A dormant log is open again: the position and epoch given to [`crate::Log::resume`] are
+    /// durable.
     Resumed,
     /// All entries up to and including this LSN are durable on this broker. On a lane with one replica they are also
     /// committed.
@@ -336,8 +339,8 @@ pub enum LogEvent {
         lsn: Lsn,
         sequence: u64,
     },
-    /// The repair needs this entry from another replica. Answered by [`crate::Log::fill_missing`] or
-    /// [`crate::Log::mark_lost`].
+    /// The repair needs this entry from another replica. Answered by [`crate::Log::fill_missing`]
+    /// or [`crate::Log::mark_lost`].
     EntryMissing {
         lsn: Lsn,
     },

@@ -15,7 +15,8 @@ pub enum Phase {
     New,
     /// Recovers, then prepares the first segment of this start.
     Starting,
-    /// Replicated lanes only: recovered and readable. Nothing is written until [`crate::Log::resume`].
+    /// Replicated lanes only: recovered and readable. Nothing is written until
+    /// [`crate::Log::resume`].
     Dormant,
     /// Replicated lanes only: prepares the first segment of this start.
     Resuming,

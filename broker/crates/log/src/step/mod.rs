@@ -1,4 +1,12 @@
-//! The types that every other folder uses: settings, events, counters, and disk orders in flight.
+//! The types that every other folder uses. Nothing here knows what the log has stored.
+//!
+//! | word | meaning |
+//! | --- | --- |
+//! | step | One call of the log by its shard. It never blocks, and gets time and memory through [`Io`]. |
+//! | order | A request to the disk. Its completion arrives in a later step, and its [`Purpose`] says for which part. |
+//! | event | A message from the log to its shard: [`LogEvent`]. |
+//! | slot, piece | A buffer from the shard's pool, with a count of references; and a range of bytes in it. |
+//! | tick | A look for background work, normally once a second. Also the unit of most delays. |
 
 mod common;
 mod config;
@@ -7,10 +15,12 @@ mod event;
 mod io;
 mod lifecycle;
 mod pace;
+mod producer_info;
 mod settings;
+mod ticks;
 
 pub use common::{Common, Purpose};
-pub use config::{Compaction, LogConfig, Retention, Thinning};
+pub use config::{BucketAccess, Compaction, LogConfig, Retention, Thinning, Tiering};
 pub use counters::LogCounters;
 pub use event::{
     AppendError, Appended, Body, CopyError, LaneRead, Located, LogEvent, LogFailure, LogSpace,
@@ -20,4 +30,6 @@ pub use event::{
 pub use io::{Io, OpIds};
 pub use lifecycle::{Lifecycle, Phase};
 pub use pace::{Pace, Priority};
+pub use producer_info::ProducerInfo;
 pub use settings::{FlushMethod, LogSettings};
+pub use ticks::Ticks;

@@ -35,19 +35,25 @@ pub struct Pace {
     /// Start of the step in progress.
     began_at: Option<Monotonic>,
     /// Earliest start of the next step.
-    pub resume_at: Monotonic,
+    resume_at: Monotonic,
     /// End of the log at the last step.
     log_end: Lsn,
     busy_until: Monotonic,
 }
 
 impl Pace {
+    pub fn resume_at(&self) -> Monotonic {
+        self.resume_at
+    }
+
     /// Ends the step in progress. True if the next one begins now.
     pub fn admit(&mut self, now: Monotonic, log_end: Lsn, priority: Priority) -> bool {
+        // A log that has grown since the last step has producers, which compete for the disk.
         if std::mem::replace(&mut self.log_end, log_end) != log_end {
             self.busy_until = now + BUSY_FOR;
         }
 
+        // The pause is a multiple of the step's duration, so the share holds on any disk.
         if let Some(began_at) = self.began_at.take().filter(|_| now < self.busy_until) {
             let factor = match priority {
                 Priority::Low => 7,

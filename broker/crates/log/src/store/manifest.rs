@@ -22,11 +22,13 @@ use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
 use corelog_base::io::memory::Slot;
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::BLOCK_BYTES;
-use corelog_protocol::ids::{Epoch, Lsn, Position};
+use corelog_protocol::ids::{Epoch, Lsn};
 
-use crate::Log;
+use super::segments::Segments;
 use crate::format::manifest::Manifest;
 use crate::format::name;
+use crate::state::replica::ReplicaState;
+use crate::state::tail::Tail;
 use crate::step::{Common, Io, LogConfig, LogEvent, LogFailure, LossKind, LostFile, Purpose};
 
 /// Longest time for which the manifest lags behind the log: 5 s.
@@ -72,6 +74,8 @@ pub struct ManifestFile {
     are_segments_changed: bool,
     /// When the next write begins. Never, if nothing has changed.
     due_at: Monotonic,
+    /// The first file whose loss this start has found.
+    lost_file: Option<LostFile>,
 }
 
 impl ManifestFile {
@@ -83,6 +87,7 @@ impl ManifestFile {
             is_stored: false,
             are_segments_changed: false,
             due_at: Monotonic::NEVER,
+            lost_file: None,
         }
     }
 
@@ -96,6 +101,20 @@ impl ManifestFile {
 
     pub fn content(&self) -> &Manifest {
         &self.content
+    }
+
+    /// Whether the disk has a valid manifest.
+    pub fn is_stored(&self) -> bool {
+        self.is_stored
+    }
+
+    pub fn lost_file(&self) -> Option<LostFile> {
+        self.lost_file
+    }
+
+    /// Recovery has compared the segments with the manifest, with this result.
+    pub fn on_compared(&mut self, lost_file: Option<LostFile>) {
+        self.lost_file = lost_file;
     }
 
     /// A lane with one copy goes on at `next_lsn` without lost files. Later starts must not refuse the same gaps.
@@ -137,6 +156,70 @@ impl ManifestFile {
     #[inline]
     pub fn deadline(&self) -> Option<Monotonic> {
         matches!(self.step, Step::Idle | Step::AwaitingSpace).then_some(self.due_at)
+    }
+
+    /// Whether no order is in flight, and the file does not wait for space.
+    pub fn is_idle(&self) -> bool {
+        self.step == Step::Idle
+    }
+
+    /// Whether a write is planned, however late.
+    pub fn has_changes(&self) -> bool {
+        self.due_at != Monotonic::NEVER
+    }
+
+    pub fn on_promised(&mut self, config: &LogConfig, now: Monotonic, promised: Epoch) {
+        if promised > self.content.promised {
+            self.content.promised = promised;
+            self.on_progress(config, now);
+        }
+    }
+
+    /// The replica's vote proves that the manifest and all segments are lost.
+    pub fn on_log_vanished(&mut self, common: &mut Common, promised: Epoch) {
+        let lost = LostFile { sequence: 0, kind: LossKind::Missing };
+        self.lost_file = Some(lost);
+        common.events.push_back(LogEvent::FileLost(lost));
+        self.content = Manifest::of_vanished_log();
+        self.content.accepted = promised;
+    }
+
+    /// The manifest as its next write would store it.
+    pub fn next_content(
+        &self,
+        config: &LogConfig,
+        segments: &Segments,
+        tail: &Tail,
+        replica: &ReplicaState,
+    ) -> Manifest {
+        let mut content = self.content.clone();
+        let active = segments.active();
+
+        // Lost files stay listed until the header of a new segment records how the log goes on without them.
+        let keeps_lost_files = self.lost_file.is_some() && active.is_none();
+        if self.are_segments_changed && !keeps_lost_files {
+            let used = segments.sealed().iter().filter(|sealed| !sealed.is_unused);
+            content.first_lsn = segments.first_lsn();
+            content.rewrites = used.clone().map(|sealed| u64::from(sealed.rewrites)).sum();
+            let sealed = used.map(|sealed| sealed.sequence..=sealed.last_sequence());
+            content
+                .set_segments(sealed.chain(active.map(|active| active.sequence..=active.sequence)));
+        }
+
+        // Without an active segment the log has accepted nothing new, so the stored values stay.
+        if active.is_some() {
+            content.durable_end = tail.durable_end;
+            content.accepted = if config.replicated { replica.accepted() } else { tail.epoch };
+        }
+        content
+    }
+
+    /// Begins to write the result of [`Self::next_content`].
+    pub fn write(&mut self, common: &mut Common, io: &mut Io<'_>, content: Manifest) {
+        self.content = content;
+        self.are_segments_changed = false;
+        self.due_at = Monotonic::NEVER;
+        self.store(common, io, false);
     }
 
     fn order(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step, order: DiskOrder) {
@@ -246,118 +329,5 @@ impl ManifestFile {
             (step, ..) => unreachable!("no order is given in {step:?}"),
         }
         false
-    }
-}
-
-impl Log {
-    /// Begins to write the manifest, if that is due.
-    #[inline]
-    pub(crate) fn advance_manifest(&mut self, io: &mut Io<'_>) {
-        let now = io.now.monotonic;
-        if self.manifest.deadline().is_some_and(|due_at| due_at <= now) {
-            self.write_manifest(io);
-        }
-    }
-
-    /// The log stops: writes the manifest now, if it has changed.
-    pub(crate) fn write_last_manifest(&mut self, io: &mut Io<'_>) {
-        if self.manifest.step == Step::Idle && self.manifest.due_at != Monotonic::NEVER {
-            self.write_manifest(io);
-        }
-    }
-
-    #[cold]
-    fn write_manifest(&mut self, io: &mut Io<'_>) {
-        self.manifest.content = self.current_manifest();
-        self.manifest.are_segments_changed = false;
-        self.manifest.due_at = Monotonic::NEVER;
-        self.manifest.store(&mut self.common, io, false);
-    }
-
-    /// The manifest as its next write would store it.
-    pub(crate) fn current_manifest(&self) -> Manifest {
-        let Self { manifest, segments, tail, .. } = self;
-        let mut content = manifest.content.clone();
-        let active = segments.active();
-
-        // Lost files stay listed until the header of a new segment records how the log goes on without them.
-        let keeps_lost_files = self.lost_file.is_some() && active.is_none();
-        if manifest.are_segments_changed && !keeps_lost_files {
-            let used = segments.sealed().iter().filter(|sealed| !sealed.is_unused);
-            content.first_lsn = segments.first_lsn();
-            content.rewrites = used.clone().map(|sealed| u64::from(sealed.rewrites)).sum();
-            let sealed = used.map(|sealed| sealed.sequence..=sealed.last_sequence());
-            content
-                .set_segments(sealed.chain(active.map(|active| active.sequence..=active.sequence)));
-        }
-
-        // Without an active segment the log has accepted nothing new, so the stored values stay.
-        if active.is_some() {
-            content.durable_end = tail.durable_end;
-            let is_replicated = self.common.config.replicated;
-            content.accepted = if is_replicated { self.replica.accepted } else { tail.epoch };
-        }
-        content
-    }
-
-    /// Returns true once a new replica has a manifest, and begins to write it. Its vote is created only then, so that a
-    /// vote without a manifest and without segments proves a loss.
-    pub fn ensure_manifest(&mut self, io: &mut Io<'_>) -> bool {
-        if !self.manifest.is_stored && self.manifest.step == Step::Idle && self.is_dormant() {
-            self.write_manifest(io);
-        }
-        self.manifest.is_stored
-    }
-
-    /// The replica has found its vote. If the log has neither a manifest nor segments, it has lost them. It may then have
-    /// acknowledged any entry up to the promised epoch.
-    pub fn on_vote_found(&mut self, promised: Epoch) {
-        if self.manifest.is_stored
-            || self.segments.len() > 0
-            || self.lost_file.is_some()
-            || promised == Epoch(0)
-        {
-            return;
-        }
-
-        let lost = LostFile { sequence: 0, kind: LossKind::Missing };
-        self.lost_file = Some(lost);
-        self.common.events.push_back(LogEvent::FileLost(lost));
-        self.manifest.content = Manifest::of_vanished_log();
-        self.manifest.content.accepted = promised;
-        self.replica.accepted = promised;
-        self.replica.unreplaced = Some(Position { epoch: promised, end: Lsn(u64::MAX) });
-    }
-
-    /// The replica's vote has durably promised this epoch. The manifest repeats that, to expose an old copy of the vote.
-    pub fn on_promised(&mut self, now: Monotonic, promised: Epoch) {
-        if promised > self.manifest.content.promised {
-            self.manifest.content.promised = promised;
-            self.manifest.on_progress(&self.common.config, now);
-        }
-    }
-
-    /// The highest epoch that a vote of this log has promised, as far as the manifest knows. 0 if the log had one copy so far,
-    /// or has come from another disk.
-    pub fn promised(&self) -> Epoch {
-        self.manifest.content.promised
-    }
-
-    /// True if the replica has voted more than this: its vote file is an old copy. Only for a recovered log.
-    pub fn is_vote_outdated(&self, promised: Epoch, accepted: Epoch) -> bool {
-        let known = &self.manifest.content;
-        let accepted = accepted.max(self.replica.accepted);
-        promised < known.promised.max(self.replica.accepted)
-            || accepted < known.accepted.max(self.tail.epochs.last())
-    }
-
-    /// The file whose loss this start has found, while it still matters: a lane with one copy has refused to start, or a
-    /// replica has not copied the entries again yet.
-    pub fn lost_file(&self) -> Option<LostFile> {
-        let is_replaced = match self.common.config.replicated {
-            true => self.lifecycle.is_running() && self.replica.unreplaced.is_none(),
-            false => self.lifecycle.is_recovered(),
-        };
-        self.lost_file.filter(|_| !is_replaced)
     }
 }

@@ -18,7 +18,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Position};
 use super::reserve::ReserveAccess;
 use crate::format::segment_header::SegmentHeader;
 use crate::format::{COMMITS_START, blocks, name};
-use crate::step::{LogConfig, LogCounters, LogFailure};
+use crate::step::{Common, Io, LogConfig, LogCounters, LogFailure, Purpose};
 
 /// Expired files that are kept for reuse. Retention does not drop exactly one segment per roll: with one spare file,
 /// every third roll under steady load had to create a new file.
@@ -42,6 +42,14 @@ pub struct Spare {
     pub written_bytes: u64,
     /// The file is removed if it is not reused by then.
     pub kept_until: Monotonic,
+}
+
+impl Spare {
+    /// Closes the file. The cleaner then removes it. If that fails, the next start does, because of
+    /// its `.new` name.
+    pub fn discard(self, common: &mut Common, io: &mut Io<'_>) {
+        common.order(io, Purpose::CloseSpare(self.sequence), DiskOrder::Close { file: self.file });
+    }
 }
 
 /// The variable fields of the next segment's header: see [`SegmentHeader`].
@@ -185,10 +193,10 @@ impl Preparer {
             return;
         }
         let is_more_modest = need.bytes < self.reserve.bytes || need.access > self.reserve.access;
-        let is_news = !std::mem::replace(&mut self.reserve_requested, true) || is_more_modest;
+        let has_changed = !std::mem::replace(&mut self.reserve_requested, true) || is_more_modest;
         self.reserve = need;
         if let Stage::Begin(until) = &mut self.stage
-            && is_news
+            && has_changed
         {
             *until = Monotonic(0);
         }
@@ -227,9 +235,11 @@ impl Preparer {
         !self.spares.is_empty()
     }
 
-    /// Hands over the spare files whose time ends by `time`, to be removed.
-    pub fn take_spares(&mut self, time: Monotonic) -> impl Iterator<Item = Spare> {
-        self.spares.extract_if(.., move |spare| spare.kept_until <= time)
+    /// Discards the spare files whose time ends by `time`.
+    pub fn discard_spares(&mut self, common: &mut Common, io: &mut Io<'_>, time: Monotonic) {
+        for spare in self.spares.extract_if(.., |spare| spare.kept_until <= time) {
+            spare.discard(common, io);
+        }
     }
 
     /// Bytes of the next segment and of the spare files.
@@ -265,13 +275,13 @@ impl Preparer {
         Some(self.next)
     }
 
-    /// Requires a segment of at least `bytes`, or `bytes_last` if it is made of reserved disk space. Discards a ready
-    /// one that is smaller.
-    pub fn demand(&mut self, bytes: u64, bytes_last: u64) {
-        self.reserve.bytes = self.reserve.bytes.max(bytes_last);
+    /// Requires a segment of at least `bytes`, or `bytes_in_reserve` if it is made of reserved disk
+    /// space. Discards a ready one that is smaller.
+    pub fn demand(&mut self, bytes: u64, bytes_in_reserve: u64) {
+        self.reserve.bytes = self.reserve.bytes.max(bytes_in_reserve);
         self.bytes_least = self.bytes_least.max(bytes);
         self.bytes_wanted = self.bytes_wanted.max(bytes);
-        let enough = if self.next.is_reserved { bytes_last } else { bytes };
+        let enough = if self.next.is_reserved { bytes_in_reserve } else { bytes };
         if self.stage == Stage::Ready && self.next.file_bytes < enough {
             // The next attempt must not give the same size.
             self.reserve.bytes = self.reserve.bytes.max(enough);
@@ -290,41 +300,41 @@ impl Preparer {
     /// The next disk order, if one is due. At most one is in flight.
     pub fn advance(
         &mut self,
-        around: &mut PrepareContext<'_>,
+        cx: &mut PrepareContext<'_>,
         memory: &mut dyn Memory,
         new_file: impl FnOnce() -> FileId,
     ) -> Option<DiskOrder> {
         if self.in_flight {
             return None;
         }
-        let order = self.next_order(around, memory, new_file)?;
+        let order = self.next_order(cx, memory, new_file)?;
         self.in_flight = true;
         Some(order)
     }
 
     fn next_order(
         &mut self,
-        around: &mut PrepareContext<'_>,
+        cx: &mut PrepareContext<'_>,
         memory: &mut dyn Memory,
         new_file: impl FnOnce() -> FileId,
     ) -> Option<DiskOrder> {
-        let config = around.config;
+        let config = cx.config;
         let (directory, lane) = (config.directory, config.lane);
 
         if let Stage::Begin(until) = self.stage {
-            if around.now < until {
+            if cx.now < until {
                 return None;
             }
-            self.begin_now(around.counters);
+            self.begin_now(cx.counters);
         }
 
-        if self.stage == Stage::Ready && self.next.is_reserved && around.now >= self.discard_at {
+        if self.stage == Stage::Ready && self.next.is_reserved && cx.now >= self.discard_at {
             // Another lane may need the room, or there is enough for a regular segment now.
             self.reserve_requested = false;
             self.stage = Stage::DiscardClose(Monotonic(0));
         }
         // A lane needs its first segment to lead, to follow, and to free disk space.
-        self.reserve_requested |= around.is_start;
+        self.reserve_requested |= cx.is_start;
 
         // Read only here, since `begin_now` may have chosen a spare file.
         let file = self.next.file;
@@ -347,7 +357,7 @@ impl Preparer {
                     durable_end,
                     epoch,
                     unreplaced,
-                } = around.header;
+                } = cx.header;
                 self.next.nonce = nonce;
                 let header = SegmentHeader {
                     lane,
@@ -366,7 +376,7 @@ impl Preparer {
                 };
                 let slot = memory.allocate(COMMITS_START as usize);
                 header.write_blocks(memory.bytes_mut(slot));
-                around.counters.bytes_header += COMMITS_START;
+                cx.counters.bytes_header += COMMITS_START;
                 DiskOrder::Write { file, position: 0, slot, len: COMMITS_START as u32 }
             }
             Stage::Flush => DiskOrder::Flush { file },
@@ -382,12 +392,17 @@ impl Preparer {
     }
 
     fn begin_now(&mut self, counters: &mut LogCounters) {
-        let least = match (self.was_full, self.reserve_requested) {
-            (false, _) => self.bytes_wanted,
-            (true, false) => self.bytes_least,
-            (true, true) => self.reserve.bytes_tried(),
+        // On a full disk a smaller file is better than none.
+        let least = if !self.was_full {
+            self.bytes_wanted
+        } else if self.reserve_requested {
+            self.reserve.bytes_tried()
+        } else {
+            self.bytes_least
         };
         self.next.is_reserved = false;
+
+        // A reused file needs no new space, and its written blocks need no zeros.
         if let Some(spare) = self.spares.pop_if(|largest| largest.file_bytes >= least) {
             self.next.file = spare.file;
             self.next.file_bytes = spare.file_bytes;
@@ -492,6 +507,7 @@ impl Preparer {
     fn on_ready(&mut self, counters: &mut LogCounters, now: Monotonic) {
         self.stage = Stage::Ready;
         self.backoff = BACKOFF.first;
+        // Only a regular segment proves that the disk has room again.
         if self.next.is_reserved {
             self.was_full = true;
             self.discard_at = now + RESERVED_TIME_MAX;
@@ -506,12 +522,15 @@ impl Preparer {
     fn on_full(&mut self, counters: &mut LogCounters, now: Monotonic) -> Monotonic {
         counters.disk_full += 1;
         self.was_full = true;
+
+        // The attempts go from the regular size to the preferred one, and then to the smallest.
         if self.reserve_requested && self.next.file_bytes > self.reserve.bytes {
             if self.next.file_bytes <= self.reserve.bytes_preferred {
                 self.reserve.bytes_preferred = 0;
             }
             return now;
         }
+
         let until = if is_planted(Bug::FullDiskNeverRetried) {
             Monotonic(u64::MAX / 2)
         } else {

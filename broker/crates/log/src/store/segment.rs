@@ -11,7 +11,6 @@ use corelog_protocol::batch::highest_timestamp;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
-use crate::format::checkpoint::PartitionImage;
 use crate::format::footer::{IndexPartition, IndexPoint, SegmentIndex, Trailer};
 use crate::format::{COMMITS_START, footer, pages};
 use crate::state::epochs::Epochs;
@@ -254,7 +253,7 @@ impl ActiveSegment {
             replay_end: self.replay_end,
             partitions: Vec::with_capacity(self.touched.len()),
             points: Vec::with_capacity(self.points.len()),
-            states: states(partitions),
+            states: partitions.states(),
             epochs: epochs.images(),
         };
 
@@ -305,36 +304,6 @@ impl ActiveSegment {
 pub struct SparePoints {
     points: Vec<ChainedPoint>,
     touched: Vec<u32>,
-}
-
-/// Bounds of all partitions at this moment, for checkpoints and footers.
-pub fn states(partitions: &Partitions) -> Vec<PartitionImage> {
-    let image = |partition: &Partition| PartitionImage {
-        partition: partition.id.0,
-        deleted: u32::from(partition.deleted),
-        // A log start entry before this image may say it already. The next recovery does not read that entry.
-        log_start: partition.log_start.max(partition.log_start_announced).0,
-        next_offset: partition.next_offset.0,
-    };
-    // A deleted partition is forgotten once its last byte is gone. Its id is never used again.
-    let is_kept = |partition: &&Partition| !partition.is_gone();
-    partitions.list.iter().filter(is_kept).map(image).collect()
-}
-
-/// Returns the [`states`] without the effects of uncommitted entries.
-pub fn committed_states(partitions: &Partitions) -> Vec<PartitionImage> {
-    let written = partitions
-        .list
-        .iter()
-        .filter(|partition| !partition.deleted && partition.committed_end.0 > 0);
-    written
-        .map(|partition| PartitionImage {
-            partition: partition.id.0,
-            deleted: 0,
-            log_start: partition.log_start.0,
-            next_offset: partition.committed_end.0,
-        })
-        .collect()
 }
 
 /// Location of a sealed segment's index.

@@ -4,19 +4,17 @@ use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 
 use corelog_base::io::disk::DiskDone;
-use corelog_protocol::entry::entry_bytes;
 use corelog_protocol::ids::Lsn;
 
 use super::footer::FooterWriter;
 use super::prepare::{HeaderFields, PrepareContext, Prepared, Preparer};
 use super::segment::{ActiveSegment, CleaningState, POINTS_TARGET, SealedSegment, SparePoints};
-use crate::format::commit_header::COMMIT_HEADER_BYTES;
-use crate::format::{COMMITS_START, blocks, checkpoint, footer};
+use super::sizes::SegmentSizes;
+use crate::format::blocks;
 use crate::state::partitions::{Part, Partition, Partitions};
-use crate::state::producers::Producers;
+use crate::state::replica::ReplicaState;
 use crate::state::tail::Tail;
-use crate::step::{Common, Io, LogConfig, Purpose};
-use crate::wiring::replica::ReplicaState;
+use crate::step::{Common, Io, Purpose};
 
 pub struct Segments {
     active: Option<ActiveSegment>,
@@ -88,6 +86,12 @@ impl Segments {
         self.sealed.len() + usize::from(self.active.is_some())
     }
 
+    /// Bytes that were written to the segments.
+    pub fn stored_bytes(&self) -> u64 {
+        let sealed: u64 = self.sealed.iter().map(SealedSegment::written_bytes).sum();
+        sealed + self.active().map_or(0, |active| active.position)
+    }
+
     pub fn find_sealed(&self, sequence: u64) -> Option<&SealedSegment> {
         self.sealed.iter().find(|sealed| sealed.sequence == sequence)
     }
@@ -133,6 +137,8 @@ impl Segments {
                 partition.expiry.first_sequence = end;
             } else if has_grown || partition.expiry.counted_end != partition.expired_end() {
                 partition.expiry.counted_end = partition.expired_end();
+                // Records expire from the front, so the count ends at the first segment with a live
+                // batch.
                 let mut rest = self
                     .sealed
                     .range_mut(self.indexes_of(&(partition.expiry.first_sequence..=u64::MAX)));
@@ -193,11 +199,11 @@ impl Segments {
             supersedes: is_start.then_some(tail.next_lsn),
             is_from_snapshot: is_start && self.is_from_snapshot,
             durable_end: tail.durable_end,
-            epoch: if is_replicated { replica.accepted } else { tail.epoch },
-            unreplaced: replica.unreplaced,
+            epoch: if is_replicated { replica.accepted() } else { tail.epoch },
+            unreplaced: replica.unreplaced(),
         };
 
-        let mut around = PrepareContext {
+        let mut cx = PrepareContext {
             config: &common.config,
             counters: &mut common.counters,
             now: io.now.monotonic,
@@ -206,7 +212,7 @@ impl Segments {
         };
         let owner = common.config.owner;
         let ops = &mut *io.ops;
-        let order = self.preparer.advance(&mut around, io.memory, || ops.next_file(owner));
+        let order = self.preparer.advance(&mut cx, io.memory, || ops.next_file(owner));
         if let Some(order) = order {
             common.order(io, Purpose::Prepare, order);
         }
@@ -294,70 +300,5 @@ impl Segments {
         self.sealed.clear();
         self.active = None;
         self.preparer.abandon();
-    }
-}
-
-/// Sizes of segments. They depend on what the log has to write by itself: a checkpoint of all partitions, producers and
-/// epochs, some log starts, and a footer.
-pub struct SegmentSizes<'a> {
-    pub config: &'a LogConfig,
-    partitions: usize,
-    producers: usize,
-    epochs: usize,
-    upkeep_bytes: usize,
-}
-
-/// Bytes for some epoch starts and log starts, each in a commit of its own. On a full disk, each start takes a segment
-/// of this size until some data expires.
-const OWN_BYTES: usize = 16 << 10;
-
-impl<'a> SegmentSizes<'a> {
-    pub fn new(
-        config: &'a LogConfig,
-        partitions: &Partitions,
-        producers: &Producers,
-        tail: &Tail,
-    ) -> Self {
-        let owner_bytes = producers.owner_bytes();
-        let (partitions, producers) = (partitions.live_count(), producers.len());
-        Self {
-            config,
-            partitions,
-            producers,
-            epochs: tail.epochs.len(),
-            upkeep_bytes: tail.upkeep.list_bytes() + tail.transactions.image_bytes() + owner_bytes,
-        }
-    }
-
-    /// Smallest size of a regular segment: for the largest regular body, and the log's own entries.
-    pub fn min(&self) -> u64 {
-        let body = entry_bytes(self.config.regular_body_bytes());
-        self.with_entry(body).max(self.config.next_segment_bytes(None))
-    }
-
-    /// Size of a segment in reserved disk space, for one entry of `bytes` and the log's own entries.
-    pub fn reserved(&self, bytes: usize) -> u64 {
-        let own = self.with_entry(OWN_BYTES).min(self.min());
-        own.max(self.with_entry(bytes))
-    }
-
-    /// Upper bound of a checkpoint's body, with room for some more partitions and epochs.
-    pub fn checkpoint_bytes(&self) -> usize {
-        checkpoint::bytes_bound(self.partitions + 16, self.producers, self.epochs + 16)
-            + self.upkeep_bytes
-    }
-
-    /// Size of a segment for one entry of `bytes` and the log's own entries.
-    pub fn with_entry(&self, bytes: usize) -> u64 {
-        let (epochs, checkpoint) = (self.epochs + 16, self.checkpoint_bytes());
-        // The checkpoint may share its commit or fill one. An epoch start follows it.
-        let first = COMMIT_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
-        let log_start = COMMIT_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);
-        let footer = footer::bytes_bound(3, 6, self.partitions as u64 + 16, epochs as u64);
-        COMMITS_START
-            + blocks(first as u64)
-            + blocks((COMMIT_HEADER_BYTES + bytes) as u64)
-            + 4 * blocks(log_start as u64)
-            + blocks(footer)
     }
 }

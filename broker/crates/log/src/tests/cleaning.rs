@@ -218,7 +218,7 @@ fn follower_that_ends_inside_a_gap_gets_epochs_producers_and_log_starts() {
         assert_eq!(rig.log.epoch_history(), lead.log.epoch_history());
         assert_eq!(rig.log.partition(P), lead.log.partition(P));
         assert!(matches!(
-            rig.log.deduplicate(&info, true, &Account::Unknown),
+            rig.log.producers().deduplicate(&info, true, &Account::Unknown),
             DedupResult::Duplicate(_)
         ));
         assert_eq!(rig.read_all(Q, 0), lead.read_all(Q, 0));

@@ -349,7 +349,7 @@ fn segment_ends_when_its_index_is_full_and_later_ones_are_sized_for_theirs() {
 
     rig.log.common.config.segment_bytes_first = 1 << 20;
     rig.log.segments.preparer.take_ready().unwrap();
-    rig.log.begin_preparation();
+    rig.log.appender().begin_preparation();
     rig.pass(0);
     assert!(rig.log.segments.preparer.file_bytes() < rig.log.segments.sealed()[0].written_bytes());
 }

@@ -26,7 +26,11 @@ pub fn batch(
 /// Appends a batch as a shard does, and waits until it is durable.
 fn produce(rig: &mut Rig, partition: PartitionId, producer: u64, sequence: u32, bytes: usize) {
     let (info, batch) = batch(partition, producer, sequence, bytes);
-    assert_eq!(rig.log.deduplicate(&info, false, &Account::Unknown), DedupResult::New, "{info:?}");
+    assert_eq!(
+        rig.log.producers().deduplicate(&info, false, &Account::Unknown),
+        DedupResult::New,
+        "{info:?}"
+    );
     while rig.append_of(info, &batch).is_err() {
         rig.run();
     }
@@ -35,7 +39,10 @@ fn produce(rig: &mut Rig, partition: PartitionId, producer: u64, sequence: u32, 
 
 fn is_known(rig: &Rig, partition: PartitionId, producer: u64, sequence: u32, bytes: usize) -> bool {
     let (info, _) = batch(partition, producer, sequence, bytes);
-    matches!(rig.log.deduplicate(&info, false, &Account::Unknown), DedupResult::Duplicate(_))
+    matches!(
+        rig.log.producers().deduplicate(&info, false, &Account::Unknown),
+        DedupResult::Duplicate(_)
+    )
 }
 
 fn after_power_cut(rig: &Rig, config: LogConfig) -> Rig {
@@ -56,12 +63,12 @@ fn producer_state_after_a_power_cut_matches_the_log() {
         assert!((2..7).all(|sequence| is_known(&rig, partition, 1, sequence, 100)));
     }
     assert_eq!(
-        rig.log.deduplicate(&info, false, &Account::Unknown),
+        rig.log.producers().deduplicate(&info, false, &Account::Unknown),
         DedupResult::New,
         "it was not durable"
     );
     let DedupResult::Duplicate(known) =
-        rig.log.deduplicate(&batch(Q, 1, 6, 100).0, false, &Account::Unknown)
+        rig.log.producers().deduplicate(&batch(Q, 1, 6, 100).0, false, &Account::Unknown)
     else {
         panic!()
     };
@@ -88,7 +95,7 @@ fn producer_state_survives_dropped_segments_and_restarts() {
     for life in 0..3 {
         assert!(is_known(&rig, P, 1, 0, 100), "life {life}");
         assert!((55..60).all(|sequence| is_known(&rig, Q, 2, sequence, 6_000)), "life {life}");
-        assert_eq!(rig.log.producer_counts().remembered, 2);
+        assert_eq!(rig.log.producers().counts().remembered, 2);
         rig = after_power_cut(&rig, config.clone());
     }
     produce(&mut rig, Q, 2, 60, 10);
@@ -123,11 +130,11 @@ fn resent_first_batch_is_unknown_for_a_day_after_corruption() {
         let at = disk.find(&name, &bytes);
         let intact = Rig::started(config(), disk.clone());
         assert!(matches!(
-            intact.log.deduplicate(&info, true, &Account::Unknown),
+            intact.log.producers().deduplicate(&info, true, &Account::Unknown),
             DedupResult::Duplicate(_)
         ));
         assert_eq!(
-            intact.log.deduplicate(&batch(P, 3, 0, 100).0, true, &Account::Unknown),
+            intact.log.producers().deduplicate(&batch(P, 3, 0, 100).0, true, &Account::Unknown),
             DedupResult::New,
             "it never came"
         );
@@ -138,18 +145,18 @@ fn resent_first_batch_is_unknown_for_a_day_after_corruption() {
             disk.flip(&name, damaged);
             let mut rig = Rig::started(config(), disk);
             assert_eq!(
-                rig.log.deduplicate(&info, true, &Account::Unknown),
+                rig.log.producers().deduplicate(&info, true, &Account::Unknown),
                 DedupResult::Unknown,
                 "stopped: {is_stopped}"
             );
             assert_eq!(
-                rig.log.deduplicate(&info, false, &Account::Unknown),
+                rig.log.producers().deduplicate(&info, false, &Account::Unknown),
                 DedupResult::New,
                 "a new producer"
             );
             produce(&mut rig, P, 4, 0, 100);
             assert_eq!(
-                rig.log.deduplicate(&batch(P, 4, 1, 100).0, true, &Account::Unknown),
+                rig.log.producers().deduplicate(&batch(P, 4, 1, 100).0, true, &Account::Unknown),
                 DedupResult::New,
                 "it is known"
             );
@@ -159,7 +166,7 @@ fn resent_first_batch_is_unknown_for_a_day_after_corruption() {
                 produce(&mut rig, P, 5, sequence, 100);
             }
             assert_eq!(
-                rig.log.deduplicate(&info, true, &Account::Unknown),
+                rig.log.producers().deduplicate(&info, true, &Account::Unknown),
                 DedupResult::New,
                 "a day later"
             );
@@ -174,7 +181,7 @@ fn follower_forgets_the_producers_that_its_leader_forgets_whatever_its_own_bound
         let mut rig = follower_of(LogConfig { producers_max: own_max, ..replica() });
         (1..=8).for_each(|producer| produce(&mut lead, P, producer, 0, 10));
         follow(&mut rig, &mut lead, 1 << 20);
-        assert_eq!(rig.log.producer_counts(), lead.log.producer_counts());
+        assert_eq!(rig.log.producers().counts(), lead.log.producers().counts());
         let rig = dormant(rig.shut_down());
         let known: Vec<u64> = (1..=8).filter(|id| is_known(&rig, P, *id, 0, 10)).collect();
         assert_eq!(known, [4, 5, 6, 7, 8]);
@@ -188,6 +195,9 @@ fn retry_of_a_user_finds_the_batch_that_was_stored_without_an_owner() {
 
     let user = Account::User(Principal::user("shop").unwrap());
     let (retry, _) = batch(P, 1, 0, 100);
-    assert!(matches!(rig.log.deduplicate(&retry, true, &user), DedupResult::Duplicate(_)));
+    assert!(matches!(
+        rig.log.producers().deduplicate(&retry, true, &user),
+        DedupResult::Duplicate(_)
+    ));
     rig.stop();
 }

@@ -90,7 +90,7 @@ fn destroyed_block_is_restored_with_all_its_entries() {
             assert!(!filled.is_empty(), "{size} {tag}");
             assert!(is_repair_done(&rig) && !rig.log.is_damaged(), "{size} {tag}");
             scrub(&mut rig);
-            assert!(!rig.log.is_damaged(), "{size} {tag}: {:?} {filled:?}", rig.log.damage.corrupt);
+            assert!(!rig.log.is_damaged(), "{size} {tag}: {:?} {filled:?}", rig.log.damage);
             assert_eq!(rig.log.readable_end(), leader.log.readable_end());
             // The next start finds no damage either.
             let mut rig = dormant(rig.shut_down());

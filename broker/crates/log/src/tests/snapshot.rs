@@ -81,12 +81,12 @@ fn follower_rebuilt_from_a_snapshot_equals_its_leader() {
         assert_eq!(rig.log.epoch_history(), leader.log.epoch_history());
         assert_eq!(rig.log.partition(P), leader.log.partition(P));
         assert!(matches!(
-            rig.log.deduplicate(&info, true, &Account::Unknown),
+            rig.log.producers().deduplicate(&info, true, &Account::Unknown),
             DedupResult::Duplicate(_)
         ));
         assert_eq!(
-            rig.log.deduplicate(&info, true, &Account::Unknown),
-            leader.log.deduplicate(&info, true, &Account::Unknown)
+            rig.log.producers().deduplicate(&info, true, &Account::Unknown),
+            leader.log.producers().deduplicate(&info, true, &Account::Unknown)
         );
         let start = leader.log.partition(P).unwrap().log_start.0;
         assert!(start > 20);

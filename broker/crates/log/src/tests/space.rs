@@ -209,9 +209,10 @@ fn full_disk_frees_itself_by_retention_alone() {
 
 /// Appends an epoch start. There must be room for it, at once or soon.
 fn begin_epoch(rig: &mut Rig, epoch: u64) {
-    if rig.call(|log, io| log.append_epoch_start(io, Epoch(epoch))).is_err() {
+    if rig.call(|log, io| log.appender().append_epoch_start(io, Epoch(epoch))).is_err() {
         rig.pass(10_000);
-        rig.call(|log, io| log.append_epoch_start(io, Epoch(epoch))).expect("there is room now");
+        rig.call(|log, io| log.appender().append_epoch_start(io, Epoch(epoch)))
+            .expect("there is room now");
     }
     rig.run();
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use corelog_base::io::bucket::BucketError;
 use corelog_history::{LogStarts, Upload};
 
-use super::BucketAccess;
 use super::scan::{Uploaded, publish};
 use crate::format::tier::TierImage;
+use crate::step::BucketAccess;
 
 /// Whether the image may count on lost objects, so that no record may be evicted.
 ///

@@ -1,5 +1,11 @@
 //! Reads a range of the log, in the order of LSNs, and stores its batches as packs. At its end it writes the catalogs and
 //! the root. Entries other than batches are left out: a checkpoint stands for them, as it does for the cleaner.
+//!
+//! ```text
+//! advance: read ─ on_read: each batch into the open pack ─ store a full pack ─ … ─ finish
+//! ```
+//! There are two open packs, one for the history and one for the backup. The scan waits for one
+//! read or one store at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,14 +20,13 @@ use corelog_history::{
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 
-use super::{BucketAccess, Tiering};
 use crate::format::checkpoint;
 use crate::format::checkpoint::CheckpointImage;
 use crate::format::tier::{Backup, TierImage};
 use crate::read::{ReadContext, Reads};
 use crate::state::partitions::Partitions;
 use crate::state::transactions::Transactions;
-use crate::step::{LaneRead, Pace, Priority, ReadId};
+use crate::step::{BucketAccess, LaneRead, Pace, Priority, ReadId, Tiering};
 
 /// Size of a read, and of one that has to catch up with the producers.
 const READ_BYTES: u32 = 256 << 10;
@@ -161,7 +166,7 @@ impl Scan {
     }
 
     pub fn deadline(&self) -> Option<Monotonic> {
-        matches!(self.wait, Wait::Nothing).then(|| self.pace.resume_at.max(self.allowed_at))
+        matches!(self.wait, Wait::Nothing).then(|| self.pace.resume_at().max(self.allowed_at))
     }
 
     /// Stores a pack that is full, or reads on. `keeps_all`: a cut waits, so the present log starts do not count.
@@ -195,6 +200,7 @@ impl Scan {
             }
         }
 
+        // The next upload takes the rest. Only a cut has to reach its end.
         let is_enough = is_late
             || self.history.stored.len() + self.backup.stored.len() >= PACKS_MAX
             || self.read_bytes >= 2 * PACKS_MAX * access.pack_bytes;
@@ -231,12 +237,17 @@ impl Scan {
         let (history, backup) = (&self.history.open, &self.backup.open);
         let is_memory_full = history.bytes() + backup.bytes() >= pack_bytes;
 
-        let destination = match () {
-            () if history.is_index_full() => Destination::History,
-            () if backup.is_index_full() => Destination::Backup,
-            () if !is_memory_full => return,
-            () if history.bytes() >= backup.bytes() => Destination::History,
-            () => Destination::Backup,
+        // The two packs share one limit of memory, and the larger one makes room.
+        let destination = if history.is_index_full() {
+            Destination::History
+        } else if backup.is_index_full() {
+            Destination::Backup
+        } else if !is_memory_full {
+            return;
+        } else if history.bytes() >= backup.bytes() {
+            Destination::History
+        } else {
+            Destination::Backup
         };
         let pack = std::mem::take(&mut self.packs(destination).open);
         self.wait = Wait::Put(destination, Job::new(self.upload.put_pack(pack)));
@@ -287,6 +298,7 @@ impl Scan {
             cx.io.memory.release(piece.slot);
         }
 
+        // Only old records are limited in speed. New ones must keep up with the producers.
         let pause = Nanos(old_bytes * 1_000_000_000 / access.bytes_per_second.max(1));
         self.allowed_at = self.allowed_at.max(cx.io.now.monotonic) + pause;
     }
@@ -300,6 +312,7 @@ impl Scan {
             return;
         }
 
+        // The entries of a lost file are skipped all at once.
         let segments = cx.segments;
         let firsts = segments.sealed_with_entries().map(|sealed| sealed.first_lsn);
         let next_segment = firsts.chain(segments.active_first_lsn()).find(|first| *first > lsn);
@@ -319,15 +332,18 @@ impl Scan {
     ) -> Option<Destination> {
         let partition =
             partitions.get(header.partition).filter(|_| header.kind == EntryKind::Batch)?;
-        let dead_end = match () {
-            () if keeps_all => Offset(0),
-            () if partition.deleted => return None,
-            () => partition.log_start,
-        };
+
+        // A batch that is dead now may have been alive at the cut.
+        if partition.deleted && !keeps_all {
+            return None;
+        }
+        let dead_end = if keeps_all { Offset(0) } else { partition.log_start };
 
         let is_renewal = self.is_renewal();
         let (listed, next) = (self.image.partition(partition.id), header.next_offset());
-        if next <= dead_end.max(if is_renewal { listed.history_end } else { listed.end }) {
+        // A renewal replaces the backup, so for it only the history counts as uploaded.
+        let uploaded_end = if is_renewal { listed.history_end } else { listed.end };
+        if next <= dead_end.max(uploaded_end) {
             return None;
         }
 
@@ -376,6 +392,8 @@ impl Scan {
             let (Goal::Cut(mut state), Some(root)) = (goal, image.root) else {
                 return Ok(Uploaded { image, point: None });
             };
+
+            // A restore begins with the lane's state at the cut, which must name the new root.
             state.upkeep.tier = Some(Arc::clone(&image));
             let state = upload.put_state(checkpoint::encode(&state)).await?;
             let point =
@@ -413,15 +431,17 @@ impl Scan {
         let history = std::mem::take(&mut self.history.stored);
         self.upload.extend(&mut root.history, history, aborted, starts).await?;
 
-        let (mut backup, mut next_backup) = (std::mem::take(&mut self.backup.stored), Vec::new());
-        if self.is_renewal() {
-            std::mem::swap(&mut backup, &mut next_backup);
+        let backup = std::mem::take(&mut self.backup.stored);
+        let next_backup = if self.is_renewal() {
+            // A renewal that begins again drops the catalogs of its earlier attempt.
             if self.image.renewal.is_some_and(|renewal| renewal.position == Lsn(0)) {
                 root.next_backup.clear();
             }
+            backup
         } else {
             self.upload.extend(&mut root.backup, backup, aborted, starts).await?;
-        }
+            Vec::new()
+        };
         self.upload.extend(&mut root.next_backup, next_backup, aborted, starts).await
     }
 }

@@ -60,7 +60,7 @@ impl LaneLog for Log {
     }
 
     fn has_lost_files(&self) -> bool {
-        self.is_dormant() && self.lost_file.is_some()
+        self.is_dormant() && self.manifest.lost_file().is_some()
     }
 
     fn accepts_lost_files(&self) -> bool {

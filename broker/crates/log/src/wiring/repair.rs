@@ -1,45 +1,42 @@
-//! Finds corrupt entries, and repairs them.
+//! The shard's side of a repair: it asks which entry is missing, and brings another replica's copy.
+//!
+//! Two owners may wait for such a copy. `crate::repair` writes it in place. If the replicas have
+//! cleaned the entry differently, the cleaner rewrites the whole segment with it instead.
 
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::memory::{Memory, Piece};
-use corelog_base::limits::FRAME_BYTES_HARD;
-use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
+use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::Lsn;
 
 use crate::Log;
 use crate::format::name;
-use crate::repair::damage::GapState;
-use crate::repair::scrub::SCRUB_READ_BYTES;
+use crate::read::ReadContext;
 use crate::repair::{Repair, RepairContext};
-use crate::step::{Io, LaneRead, LogEvent, Phase, ReadId};
+use crate::step::{Io, Phase};
 use crate::store::segment::{IndexLocation, SealedSegment};
 
 impl Log {
     /// Orders the next read of the scrub if it is time.
-    pub(crate) fn advance_scrub(&mut self, io: &mut Io<'_>) {
+    pub(super) fn advance_scrub(&mut self, io: &mut Io<'_>) {
         let now = io.now.monotonic;
-        let due = self.damage.scrub.deadline(&self.common, &self.segments);
+        let due = self.damage.scrub().deadline(&self.common, &self.segments);
         if due.is_none_or(|due| now < due) {
             return;
         }
-        let next = self.damage.scrub.next_read(&self.segments, &self.tail, now);
-        let Some(from) = next else { return };
-        let (reads, _, mut cx) = self.reading(io);
-        let read = match reads.read_lane_from_disk(&mut cx, from, SCRUB_READ_BYTES, false) {
-            LaneRead::Waiting(read) => Some(read),
-            _ => None,
-        };
-        self.damage.scrub.on_ordered(read, now);
+        let Self { common, tail, writer, segments, partitions, .. } = self;
+        let cx =
+            &mut ReadContext { io, common, tail, writer, segments, partitions, is_closing: false };
+        self.damage.advance_scrub(&mut self.reads, cx);
     }
 
     /// True while the log searches for a corrupt entry that a reader has met.
     pub fn is_locating_damage(&self) -> bool {
-        self.damage.scrub.is_searching()
+        self.damage.scrub().is_searching()
     }
 
     /// True if a durable entry was found to be unreadable since the start.
     pub fn is_damaged(&self) -> bool {
-        !self.damage.corrupt.is_empty()
+        self.damage.first_corrupt().is_some()
     }
 
     /// Lanes with one copy: recovery has found durable entries missing or corrupt in a segment that still exists.
@@ -51,14 +48,14 @@ impl Log {
 
     /// `None` if the entry is not known to be corrupt. Else whether a repair may still succeed.
     pub fn corruption_at(&self, lsn: Lsn) -> Option<bool> {
-        self.damage.corrupt.get(&lsn).copied()
+        self.damage.is_repairable(lsn)
     }
 
     /// True while entries are missing that another replica may have.
     pub fn is_repairing(&self) -> bool {
         let has_corrupt = self.damage.next_repairable().is_some();
         match self.lifecycle.phase() {
-            Phase::Dormant => self.damage.gap != GapState::None || has_corrupt,
+            Phase::Dormant => self.damage.has_gap() || has_corrupt,
             Phase::Running => has_corrupt,
             _ => false,
         }
@@ -66,8 +63,8 @@ impl Log {
 
     /// The missing entry that the repair waits for, and its header if that is readable.
     pub fn missing_entry(&self) -> Option<(Lsn, Option<EntryHeader>)> {
-        let in_rewrite = self.cleaner.rewrite.as_ref().and_then(|rewrite| rewrite.missing_entry());
-        in_rewrite.map(|lsn| (lsn, None)).or_else(|| self.damage.repair.as_ref()?.missing_entry())
+        let in_rewrite = self.cleaner.rewrite().and_then(|rewrite| rewrite.missing_entry());
+        in_rewrite.map(|lsn| (lsn, None)).or_else(|| self.damage.repair()?.missing_entry())
     }
 
     /// An entry of the commit that is being rebuilt, which readers cannot reach yet: the whole entry, or only its header
@@ -77,13 +74,13 @@ impl Log {
         memory: &dyn Memory,
         lsn: Lsn,
     ) -> Option<Result<Vec<u8>, EntryHeader>> {
-        self.damage.repair.as_ref()?.salvaged_entry(memory, lsn)
+        self.damage.repair()?.salvaged_entry(memory, lsn)
     }
 
     /// Path of the segment that is being repaired, below the data directory.
     pub fn repair_file(&self) -> Option<Box<str>> {
-        let in_place = self.damage.repair.as_ref().map(|repair| repair.target().sequence);
-        let by_rewrite = self.damage.needs_rewrite.map(|(lsn, _)| self.segments.sequence_of(lsn));
+        let in_place = self.damage.repair().map(|repair| repair.target().sequence);
+        let by_rewrite = self.damage.needs_rewrite().map(|(lsn, _)| self.segments.sequence_of(lsn));
         Some(self.file_name(in_place.or(by_rewrite)?))
     }
 
@@ -92,20 +89,18 @@ impl Log {
         name::segment(self.common.config.directory, self.common.config.lane, sequence).path
     }
 
-    pub(crate) fn advance_repair(&mut self, io: &mut Io<'_>) {
+    pub(super) fn advance_repair(&mut self, io: &mut Io<'_>) {
         if !matches!(self.lifecycle.phase(), Phase::Dormant | Phase::Running) {
             return;
         }
         let is_dormant = self.lifecycle.is_dormant();
-        let (common, reads) = (&mut self.common, &mut self.reads);
-        let cx = &mut RepairContext { io, common, reads };
+        let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
         self.damage.advance_repair(cx, &self.segments, &self.tail, is_dormant);
     }
 
-    pub(crate) fn on_repair_done(&mut self, io: &mut Io<'_>, done: &DiskDone) {
+    pub(super) fn on_repair_done(&mut self, io: &mut Io<'_>, done: &DiskDone) {
         let is_closing = self.lifecycle.is_closing();
-        let (common, reads) = (&mut self.common, &mut self.reads);
-        let cx = &mut RepairContext { io, common, reads };
+        let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
         self.damage.on_repair_done(cx, &self.tail, done, is_closing);
     }
 
@@ -119,8 +114,7 @@ impl Log {
             self.advance(io);
             return is_filled;
         }
-        let (common, reads) = (&mut self.common, &mut self.reads);
-        let cx = &mut RepairContext { io, common, reads };
+        let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
         let change =
             |repair: &mut Repair, cx: &mut RepairContext<'_, '_>| repair.fill_missing(cx, entry);
         let Some(is_filled) = self.damage.continue_repair(cx, &self.tail, change) else {
@@ -137,17 +131,11 @@ impl Log {
             return false;
         }
         if let Some(rewrite) = self.cleaner.waiting_repair() {
-            let is_marked = header
-                .and_then(lost_entry)
-                .is_some_and(|entry| rewrite.fill_missing(&self.tail.epochs, &entry));
-            if !is_marked {
-                rewrite.discard();
-            }
+            let is_marked = rewrite.mark_lost(&self.tail.epochs, header);
             self.advance(io);
             return is_marked;
         }
-        let (common, reads) = (&mut self.common, &mut self.reads);
-        let cx = &mut RepairContext { io, common, reads };
+        let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
         let change =
             |repair: &mut Repair, cx: &mut RepairContext<'_, '_>| repair.mark_lost(cx, header);
         let Some(is_marked) = self.damage.continue_repair(cx, &self.tail, change) else {
@@ -163,8 +151,7 @@ impl Log {
             rewrite.discard();
         }
         let is_closing = self.lifecycle.is_closing();
-        let (common, reads) = (&mut self.common, &mut self.reads);
-        let cx = &mut RepairContext { io, common, reads };
+        let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
         let given_up = match is_closing {
             true => None,
             false => self.damage.continue_repair(cx, &self.tail, |repair, _| repair.give_up()),
@@ -174,44 +161,4 @@ impl Log {
         }
         self.advance(io);
     }
-
-    /// Passes the answer to a read of the lane on to its reader: the cleaner, the scrub, an upload, or the shard.
-    pub(super) fn on_lane_read(
-        &mut self,
-        io: &mut Io<'_>,
-        read: ReadId,
-        from: Lsn,
-        answer: LaneRead,
-        pieces: Vec<Piece>,
-    ) {
-        let (cleaner, mut cx) = self.cleaning(io);
-        if let Some(rewrite) = cleaner.rewrite.as_mut().filter(|rewrite| rewrite.is_reading(read)) {
-            rewrite.on_read(&mut cx, answer, &pieces);
-            for piece in &pieces {
-                io.memory.release(piece.slot);
-            }
-            return;
-        }
-
-        if let LaneRead::Unreadable { lsn, .. } = answer {
-            self.damage.on_corrupt(&mut self.common, &self.segments, lsn);
-        }
-        if self.damage.scrub.is_reading(read) {
-            for piece in pieces {
-                io.memory.release(piece.slot);
-            }
-            self.damage.scrub.on_read(&mut self.common, &self.segments, answer, io.now.monotonic);
-        } else if let Some(pieces) = self.on_scan_read(io, read, answer, pieces) {
-            let event = LogEvent::LaneReadDone { read, from, answer, pieces };
-            self.common.events.push_back(event);
-        }
-    }
-}
-
-/// The entry that stands for a lost one with this header.
-fn lost_entry(header: EntryHeader) -> Option<Vec<u8>> {
-    let len = Some(header.body_len as usize).filter(|len| *len <= FRAME_BYTES_HARD)?;
-    let mut entry = header.encode().to_vec();
-    entry.resize(header.entry_bytes(), 0);
-    header.write_lost_body(&mut entry[ENTRY_HEADER_BYTES..][..len]).then_some(entry)
 }

@@ -12,7 +12,6 @@ use corelog_base::io::memory::{Memory, Slot};
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{Lsn, Offset};
 
-use crate::Log;
 use crate::state::partitions::CachedEntry;
 
 /// Emptied lists that are kept for reuse. The shard seldom evicts more commits at once.
@@ -59,6 +58,17 @@ pub struct TailCache {
 impl TailCache {
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Heap bytes of the lists by which readers find the cached batches.
+    pub fn list_bytes(&self) -> usize {
+        self.batches * (size_of::<CachedEntry>() + size_of::<PartitionEnd>())
+    }
+
+    /// The time at which the oldest commit was written, if that commit is surplus under this limit.
+    pub fn oldest_surplus(&self, bytes_max: usize) -> Option<Monotonic> {
+        let oldest = self.commits.front()?;
+        (oldest.durable && self.bytes > bytes_max).then_some(oldest.written_at)
     }
 
     /// Number of the next commit.
@@ -129,38 +139,5 @@ impl TailCache {
         }
         self.bytes = 0;
         self.batches = 0;
-    }
-}
-
-impl Log {
-    /// Changes [`LogConfig::keeps_cache_surplus`](crate::LogConfig::keeps_cache_surplus).
-    pub fn keep_cache_surplus(&mut self, keeps: bool) {
-        self.common.config.keeps_cache_surplus = keeps;
-    }
-
-    /// Bytes of pool slots that the tail cache holds.
-    pub fn cached_bytes(&self) -> usize {
-        self.writer.cache.bytes
-    }
-
-    /// Heap bytes of the lists by which readers find the cached batches.
-    pub fn cache_list_bytes(&self) -> usize {
-        self.writer.cache.batches * (size_of::<CachedEntry>() + size_of::<PartitionEnd>())
-    }
-
-    /// The time at which the oldest commit of the tail cache was written, if that commit is surplus.
-    pub fn oldest_cache_surplus(&self) -> Option<Monotonic> {
-        let oldest = self.writer.cache.commits.front()?;
-        let is_surplus =
-            oldest.durable && self.cached_bytes() > self.common.config.tail_cache_bytes;
-        is_surplus.then_some(oldest.written_at)
-    }
-
-    /// Evicts the surplus commits that were written up to this time.
-    pub fn evict_cache_surplus(&mut self, memory: &mut dyn Memory, written_until: Monotonic) {
-        let limit = self.common.config.tail_cache_bytes;
-        self.writer.evict(memory, &mut self.partitions, |bytes, oldest| {
-            bytes > limit && oldest.written_at <= written_until
-        });
     }
 }

@@ -47,12 +47,18 @@ pub struct OpenCommit {
 /// The entries of an open commit that followers may get before it is written.
 #[derive(Debug)]
 struct Offer {
-    /// LSN and position in the slot at which the offer ends.
-    end: (Lsn, usize),
+    end: OfferEnd,
     /// The end before the last extension. A follower that keeps up continues there.
-    previous_end: (Lsn, usize),
+    previous_end: OfferEnd,
     /// A client waits for the followers to have an entry beyond the end.
     is_due: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct OfferEnd {
+    lsn: Lsn,
+    /// In the commit's slot.
+    position: usize,
 }
 
 impl OpenCommit {
@@ -65,7 +71,7 @@ impl OpenCommit {
         partition_ends: Vec<PartitionEnd>,
     ) -> Self {
         let slot = memory.allocate(bytes_expected);
-        let start = (first_lsn, COMMIT_HEADER_BYTES);
+        let start = OfferEnd { lsn: first_lsn, position: COMMIT_HEADER_BYTES };
         Self {
             slot,
             capacity: memory.capacity(slot),
@@ -174,19 +180,19 @@ impl OpenCommit {
 
     /// Called after `push`. `awaited`: a client waits for the entry, so the commit must not linger. Otherwise a new
     /// commit lingers until the given time.
-    pub fn set_linger(&mut self, awaited: bool, patient_until: Monotonic) {
+    pub fn set_linger(&mut self, awaited: bool, until: Monotonic) {
         if awaited {
             self.linger_until = None;
         } else if self.entry_count == 1 {
-            self.linger_until = Some(patient_until);
+            self.linger_until = Some(until);
         }
     }
 
     /// A client waits for the followers to have the last entry. A large commit is written soon, and then sent without a copy.
     pub fn request_offer(&mut self) {
-        match self.len - self.offer.end.1 < OFFER_BYTES_MAX {
-            true => self.offer.is_due = true,
-            false => (self.offer.is_due, self.linger_until) = (false, None),
+        self.offer.is_due = self.len - self.offer.end.position < OFFER_BYTES_MAX;
+        if !self.offer.is_due {
+            self.linger_until = None;
         }
     }
 
@@ -197,20 +203,20 @@ impl OpenCommit {
     /// Offers all entries so far to the followers, if a client waits for that.
     pub fn extend_offer(&mut self) {
         if self.offer.is_due {
-            let end = (self.end_lsn(), self.len);
+            let end = OfferEnd { lsn: self.end_lsn(), position: self.len };
             self.offer = Offer { end, previous_end: self.offer.end, is_due: false };
         }
     }
 
     pub fn offered_end(&self) -> Lsn {
-        self.offer.end.0
+        self.offer.end.lsn
     }
 
     /// Returns offered entries that include all those from this LSN on.
     pub fn offered_from(&self, from: Lsn) -> Piece {
-        let (lsn, position) = self.offer.previous_end;
+        let OfferEnd { lsn, position } = self.offer.previous_end;
         let start = if from >= lsn { position } else { COMMIT_HEADER_BYTES };
-        Piece::new(self.slot, start, self.offer.end.1 - start)
+        Piece::new(self.slot, start, self.offer.end.position - start)
     }
 
     /// LSN behind the last entry.

@@ -8,7 +8,7 @@
 
 use corelog_base::io::time::Monotonic;
 
-use crate::Log;
+use super::Appender;
 use crate::step::Io;
 use crate::store::reserve::ReserveAccess;
 
@@ -21,44 +21,33 @@ pub enum LastSegment {
     WriteFooters,
 }
 
-impl Log {
-    /// As [`Self::stop`], with a few more disk orders that make the next start short.
-    pub fn stop_for_restart(&mut self, io: &mut Io<'_>) {
-        let first_bytes = self.segment_sizes().min();
-        let has_grown =
-            self.segments.active().is_some_and(|active| active.file_bytes > first_bytes);
-        // A footer would hide known damage from the next recovery.
-        let is_intact = !self.is_damaged() && !self.is_locating_damage();
-        if self.lifecycle.is_running() && self.common.config.has_topics() && has_grown && is_intact
-        {
-            self.last_segment = LastSegment::Prepare;
-        }
-        self.stop(io);
-    }
-
+impl LastSegment {
     /// Takes the next step, once all entries are durable. The stop goes on when this leaves no disk order in flight.
-    pub(crate) fn advance_last_segment(&mut self, io: &mut Io<'_>) {
-        let is_ready = self.segments.preparer.has_next() && !self.writer.zero_fill.is_in_flight();
-        match self.last_segment {
-            LastSegment::NotWanted => {}
-            LastSegment::WriteFooters => self.advance_footer(io),
-            _ if self.segments.preparer.is_full() => {}
-            _ if !is_ready => self.advance_preparer(io),
-            LastSegment::Prepare => {
-                for spare in self.segments.preparer.take_spares(Monotonic::NEVER) {
-                    self.common.discard_spare(io, spare);
-                }
-                let bytes = self.segment_sizes().reserved(0);
-                self.segments.preparer.replace_ready(bytes);
-                self.last_segment = LastSegment::Roll;
-                self.advance_preparer(io);
+    pub fn advance(self, appender: &mut Appender<'_>, io: &mut Io<'_>) -> Self {
+        match self {
+            Self::NotWanted => {}
+            Self::WriteFooters => {
+                let Appender { common, segments, writer, tail, .. } = appender;
+                segments.advance_footer(common, io, |sealed| writer.has_flushed(tail, sealed));
             }
-            LastSegment::Roll => {
-                if self.roll(io, 0, 0, ReserveAccess::None) {
-                    self.last_segment = LastSegment::WriteFooters;
-                    self.write_commit(io);
+            // A stop never waits for free space.
+            _ if appender.segments.preparer.is_full() => {}
+            _ if !appender.is_next_segment_ready() => appender.advance_preparer(io),
+            Self::Prepare => {
+                // The preparer would reuse a large spare file, instead of creating a tiny one.
+                appender.segments.preparer.discard_spares(appender.common, io, Monotonic::NEVER);
+                let bytes = appender.segment_sizes().reserved(0);
+                appender.segments.preparer.replace_ready(bytes);
+                appender.advance_preparer(io);
+                return Self::Roll;
+            }
+            Self::Roll => {
+                if appender.roll(io, 0, 0, ReserveAccess::None) {
+                    appender.write_commit(io);
+                    return Self::WriteFooters;
                 }
             }
         }
+        self
     }
 }

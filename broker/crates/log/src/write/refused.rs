@@ -4,7 +4,8 @@ use crate::step::{AppendError, Common};
 use crate::store::reserve::ReserveAccess;
 use crate::store::segments::Segments;
 
-/// Condition for which refused appends wait. [`crate::LogEvent::Room`] then tells the caller to try again.
+/// Condition for which refused appends wait. [`crate::LogEvent::Room`] then tells the caller to try
+/// again.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum WaitingFor {
     /// No append waits.

@@ -2,7 +2,7 @@
 //! flush has made it durable, and in the tail cache for readers.
 
 use corelog_base::invariant;
-use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::{DiskDone, DiskOrder, FileId};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::Lsn;
@@ -14,20 +14,21 @@ use super::zero_fill::ZeroFill;
 use crate::state::partitions::Partitions;
 use crate::state::tail::Tail;
 use crate::step::{Common, Io, LogConfig, LogEvent, Purpose};
+use crate::store::segment::SealedSegment;
 use crate::store::segments::Segments;
 
 pub struct Writer {
     /// The commit that takes entries now. It is not written yet.
-    pub open: Option<OpenCommit>,
+    open: Option<OpenCommit>,
     /// Commits from their write until they are durable.
-    pub pipeline: Pipeline,
-    pub cache: TailCache,
-    pub forecast: SizeForecast,
-    pub zero_fill: ZeroFill,
+    pipeline: Pipeline,
+    cache: TailCache,
+    forecast: SizeForecast,
+    zero_fill: ZeroFill,
     /// There are entries whose durability no commit header on disk attests yet.
-    pub unattested: bool,
+    unattested: bool,
     /// When to write a padding commit that attests it.
-    pub padding_due: Option<Monotonic>,
+    padding_due: Option<Monotonic>,
 }
 
 impl Writer {
@@ -52,6 +53,44 @@ impl Writer {
         self.open.as_ref().filter(|commit| commit.entry_count > 0)
     }
 
+    pub fn open_mut(&mut self) -> Option<&mut OpenCommit> {
+        self.open.as_mut()
+    }
+
+    /// Whether no commit is open or in flight.
+    pub fn is_idle(&self) -> bool {
+        self.open.is_none() && self.pipeline.is_empty()
+    }
+
+    pub fn has_commits_in_flight(&self) -> bool {
+        !self.pipeline.is_empty()
+    }
+
+    /// Whether a commit to this file is not durable yet.
+    pub fn is_in_flight(&self, file: FileId) -> bool {
+        self.pipeline.is_in_flight(file)
+    }
+
+    /// Whether all commits of a segment are durable. Its LSNs alone do not tell, since local
+    /// entries take none.
+    pub fn has_flushed(&self, tail: &Tail, sealed: &SealedSegment) -> bool {
+        sealed.end_lsn <= tail.durable_end && !self.is_in_flight(sealed.file)
+    }
+
+    pub fn is_zero_filling(&self) -> bool {
+        self.zero_fill.is_in_flight()
+    }
+
+    /// When a padding commit is due, or the open commit stops waiting. [`Monotonic::NEVER`] if
+    /// neither will happen.
+    #[inline]
+    pub fn deadline(&self) -> Monotonic {
+        let or_never = |time: Option<Monotonic>| time.unwrap_or(Monotonic::NEVER);
+        let padding = or_never(self.padding_due);
+        let Some(commit) = &self.open else { return padding };
+        padding.min(or_never(commit.linger_until)).min(or_never(commit.held_until))
+    }
+
     /// End of the entries that followers may get.
     pub fn sendable_end(&self, tail: &Tail) -> Lsn {
         self.begun().map_or(tail.next_lsn, OpenCommit::offered_end)
@@ -61,6 +100,11 @@ impl Writer {
     pub fn has_room(&self, config: &LogConfig) -> bool {
         let end = self.begun().map_or(0, |commit| commit.position + commit.disk_bytes() as u64);
         self.pipeline.len() < config.commits_in_flight_max && self.zero_fill.allows_write_until(end)
+    }
+
+    /// False while an append may have to wait for commits or zeros in flight.
+    pub fn is_ready(&self, config: &LogConfig, segments: &Segments) -> bool {
+        self.has_room(config) && !(segments.needs_roll() && self.is_zero_filling())
     }
 
     /// True if the open commit should be written now. That is at once if no commit is in flight, unless its entries may
@@ -82,6 +126,31 @@ impl Writer {
     /// batches would be committed one by one.
     fn gather_bytes(&self, config: &LogConfig) -> usize {
         config.gather_bytes * self.pipeline.len()
+    }
+
+    /// Whether a small commit is due, which would be the only one in flight.
+    #[inline]
+    pub fn is_small_commit_due(&self, config: &LogConfig) -> bool {
+        self.pipeline.is_empty()
+            && self.begun().is_some_and(|commit| commit.len < config.gather_bytes)
+            && self.is_write_due(config)
+    }
+
+    #[inline]
+    pub fn is_offer_due(&self) -> bool {
+        self.open.as_ref().is_some_and(OpenCommit::is_offer_due)
+    }
+
+    pub fn extend_offer(&mut self) {
+        if let Some(commit) = &mut self.open {
+            commit.extend_offer();
+        }
+    }
+
+    pub fn hold_commit(&mut self, until: Option<Monotonic>) {
+        if let Some(commit) = &mut self.open {
+            commit.held_until = until;
+        }
     }
 
     /// Ends the lingering of the open commit.
@@ -174,6 +243,23 @@ impl Writer {
         }
     }
 
+    pub fn on_zeros_done(&mut self, common: &mut Common, done: &DiskDone) {
+        self.zero_fill.on_step_done(common, done);
+    }
+
+    /// Another segment has become the active one. Its first `written_bytes` need no zeros.
+    pub fn on_activated(&mut self, written_bytes: u64) {
+        self.zero_fill.on_activated(written_bytes);
+    }
+
+    pub fn on_write_done(&mut self, commit: u64, now: Monotonic) {
+        self.pipeline.on_write_done(commit, now);
+    }
+
+    pub fn on_flush_done(&mut self, flush: u64) {
+        self.pipeline.on_flush_done(flush);
+    }
+
     /// Orders the flushes that are due.
     pub fn order_flushes(&mut self, common: &mut Common, io: &mut Io<'_>) {
         while let Some((flush, file)) = self.pipeline.next_flush() {
@@ -263,6 +349,20 @@ impl Writer {
         self.delay_padding(common, now);
     }
 
+    pub fn has_unattested(&self) -> bool {
+        self.unattested
+    }
+
+    /// The entries so far need no further padding commit.
+    pub fn cancel_padding(&mut self) {
+        self.unattested = false;
+        self.cancel_padding_timer();
+    }
+
+    pub fn cancel_padding_timer(&mut self) {
+        self.padding_due = None;
+    }
+
     /// Moves the time of the next padding commit.
     fn delay_padding(&mut self, common: &Common, now: Monotonic) {
         self.padding_due = Some(now + common.config.idle_padding_after);
@@ -276,7 +376,7 @@ impl Writer {
         if self.padding_due.is_none_or(|due| now < due) {
             return false;
         }
-        let is_idle = self.open.is_none() && self.pipeline.is_empty();
+        let is_idle = self.is_idle();
         if !is_idle {
             // The lane is slow, not idle. The deadline moves, so that it does not stay in the past.
             self.delay_padding(common, now);

@@ -49,7 +49,7 @@ impl Counters<'_> {
         visit("partitions", self.partitions.count() as u64);
         let tables = || {
             let with_topics = self.lanes.iter().filter(|lane| lane.id() != LaneId::METADATA);
-            with_topics.map(|lane| lane.log().producer_counts())
+            with_topics.map(|lane| lane.log().producers().counts())
         };
         visit("producers", tables().map(|table| table.remembered as u64).sum());
         visit("producers_max", tables().map(|table| table.remembered_max as u64).sum());

@@ -420,7 +420,8 @@ impl ProduceHandler<'_> {
             }
 
             let may_be_new_pair = is_first || is_atomic;
-            if may_be_new_pair || self.lanes[lane].log().may_share_producer_id(producer) {
+            if may_be_new_pair || self.lanes[lane].log().producers().may_share_producer_id(producer)
+            {
                 let is_coordinated = is_transactional && !is_atomic;
                 self.announce_owner(cx, lane, producer, &new.sender, is_coordinated)?;
             }
@@ -456,7 +457,7 @@ impl ProduceHandler<'_> {
         let log = self.lanes[lane].log_mut();
 
         // Only a coordinator can take an id away from a principal.
-        if !is_coordinated && log.replaces_foreign_producer(batch, sender) {
+        if !is_coordinated && log.producers().replaces_foreign_producer(batch, sender) {
             return Err(FOREIGN_PRODUCER.into());
         }
         let announced = log.announce_owner(&mut cx.io(), batch, sender);
@@ -552,12 +553,16 @@ impl ProduceHandler<'_> {
 #[inline(always)]
 fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) -> DedupResult {
     match (new.dialect, new.produce.former) {
-        (Dialect::Native, None) => log.deduplicate(producer, new.produce.sent_before, &new.sender),
+        (Dialect::Native, None) => {
+            log.producers().deduplicate(producer, new.produce.sent_before, &new.sender)
+        }
         (Dialect::Native, Some(previous)) => {
-            log.deduplicate_resequenced(producer, previous, &new.sender)
+            log.producers().deduplicate_resequenced(producer, previous, &new.sender)
         }
         // A Kafka client does not say whether it has sent the batch before.
-        (Dialect::Kafka { .. }, _) => log.deduplicate(&producer.without_crc(), true, &new.sender),
+        (Dialect::Kafka { .. }, _) => {
+            log.producers().deduplicate(&producer.without_crc(), true, &new.sender)
+        }
     }
 }
 

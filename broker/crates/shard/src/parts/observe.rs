@@ -219,10 +219,10 @@ fn observe_lane(lane: &mut Lane, me: BrokerId, now: Now, into: &mut Observation)
     if is_incomplete || lane.log().is_damaged() || lane.log().is_repairing() {
         into.faults.push(Fault::LogCorrupt { lane: id });
     }
-    let last_eviction = lane.log().producer_counts().last_eviction;
+    let last_eviction = lane.log().producers().counts().last_eviction;
     let has_evicted = last_eviction.is_some_and(|time| wall.0.abs_diff(time) < EVICTION_REPORT_MS);
     if has_evicted && lane.read_error().is_none() {
-        into.faults.push(match lane.log().last_evicted_owner() {
+        into.faults.push(match lane.log().producers().last_evicted_owner() {
             Account::Unknown => Fault::ProducersEvicted { lane: id },
             owner => {
                 Fault::ProducersOfAccountEvicted { lane: id, account: owner.to_string().into() }

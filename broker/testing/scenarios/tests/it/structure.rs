@@ -1,5 +1,5 @@
 //! Tests that the source text keeps the shape that makes it quick to change: short functions, and folders of
-//! the shard and of the client's engine that form no circle.
+//! the shard, the log and the client's engine that form no circle.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,25 @@ const SHARD_FOLDERS: [&str; 10] =
     ["step", "wire", "lanes", "observe", "route", "hosted", "data", "cluster", "admin", "parts"];
 /// The names that a folder may take from the root of the crate. All but `Shard` belong to `step`.
 const SHARD_ROOT_NAMES: [&str; 4] = ["Cx", "LaneIndex", "ShardConfig", "Shard"];
+
+/// The folders of the log, lowest first, as the table in its `lib.rs` has them.
+const LOG_FOLDERS: [&str; 15] = [
+    "format",
+    "step",
+    "state",
+    "store",
+    "write",
+    "read",
+    "disk_copy",
+    "recover",
+    "repair",
+    "retention",
+    "compact",
+    "clean",
+    "tier",
+    "upkeep",
+    "wiring",
+];
 
 /// The folders of the client's engine, lowest first, as the table in its `mod.rs` has them.
 const ENGINE_FOLDERS: [&str; 9] = [
@@ -71,6 +90,49 @@ fn names_after(code: &str, prefixes: &[&str]) -> Vec<String> {
     names
 }
 
+/// Returns the names that the code of a root module imports from one of its folders.
+fn names_taken_from(root: &str, folder: &str) -> Vec<String> {
+    let mut taken = Vec::new();
+    for import in root.split(&format!("use {folder}::")).skip(1) {
+        let (path, _) = import.split_once(';').expect("the end of the import");
+        let names = path.rsplit("::").next().expect("a last part").split(['{', ',', '}']);
+        taken.extend(names.map(|name| name.trim().to_owned()));
+    }
+    taken
+}
+
+#[test]
+fn folders_of_the_log_import_only_from_lower_folders_and_only_wiring_knows_the_log() {
+    let root = repository().join("broker/crates/log/src");
+    let crate_root = code(&fs::read_to_string(root.join("lib.rs")).expect("readable"));
+
+    let mut allowed = Vec::new();
+    let mut found = Vec::new();
+    for folder in LOG_FOLDERS {
+        // A name that `lib.rs` takes from a folder counts as that folder's.
+        allowed.push(folder.to_owned());
+        allowed.extend(names_taken_from(&crate_root, folder));
+        if folder == "wiring" {
+            allowed.push("Log".to_owned());
+        }
+
+        for (path, text) in files_below(&root.join(folder)) {
+            let relative = path.strip_prefix(&root).expect("below it");
+            let depth = relative.iter().count() - usize::from(relative.ends_with("mod.rs"));
+            let mut names = root_names(&code(&text), depth);
+            names.retain(|name| !allowed.contains(name));
+            found.extend(names.iter().map(|name| format!("{} imports {name}", relative.display())));
+        }
+    }
+    assert!(found.is_empty(), "imports from above:\n{}", found.join("\n"));
+
+    for entry in fs::read_dir(&root).expect("readable") {
+        let name = entry.expect("readable").file_name();
+        let mut known = LOG_FOLDERS.into_iter().chain(["lib.rs", "tests"]);
+        assert!(known.any(|known| name == known), "{name:?} has no place in the order");
+    }
+}
+
 #[test]
 fn folders_of_the_shard_import_only_from_lower_folders() {
     let root = repository().join("broker/crates/shard/src");
@@ -109,11 +171,7 @@ fn folders_of_the_engine_import_only_from_lower_folders() {
     for folder in ENGINE_FOLDERS {
         // A name that `mod.rs` takes from a folder counts as that folder's.
         allowed.push(folder.to_owned());
-        for import in engine_root.split(&format!("use {folder}::")).skip(1) {
-            let (path, _) = import.split_once(';').expect("the end of the import");
-            let names = path.rsplit("::").next().expect("a last part").split(['{', ',', '}']);
-            allowed.extend(names.map(|name| name.trim().to_owned()));
-        }
+        allowed.extend(names_taken_from(&engine_root, folder));
         if folder == "dispatch" {
             allowed.push("Engine".to_owned());
         }

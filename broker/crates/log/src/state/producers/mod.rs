@@ -36,7 +36,7 @@ use by_age::ByAge;
 use corelog_base::account::Account;
 use corelog_base::limits::PRODUCERS_MAX;
 use corelog_base::planted::{Bug, is_planted};
-use corelog_protocol::batch::{BatchHeader, SEQUENCE_MAX, advance_sequence};
+use corelog_protocol::batch::{SEQUENCE_MAX, advance_sequence};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::PartitionProducer;
 use corelog_protocol::produce::PreviousSequence;
@@ -49,56 +49,12 @@ use crate::format::owners::{
 };
 pub use crate::format::producers::KnownBatch;
 use crate::format::producers::{Pair, ProducersImage, with_overdraft};
+use crate::step::ProducerInfo;
 
 /// Pairs with an open transaction that the search for one eviction passes over.
 const SPARED_MAX: usize = 64;
 /// A retry may still come for a batch of this age, in ms. Clients give up after 2 to 5 minutes by default.
 const RECENT_MS: i64 = 15 * 60_000;
-
-/// Stands for the checksum of a batch whose retry may have other bytes. It matches every checksum.
-const ANY_CRC: u32 = 0;
-
-/// Producer information from a batch header, and the fields that identify the batch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ProducerInfo {
-    pub partition: PartitionId,
-    pub producer: ProducerId,
-    pub epoch: u16,
-    /// Sequence of the first record.
-    pub sequence: u32,
-    /// Number of records that the producer sent. Compaction does not change it.
-    pub record_count: u32,
-    /// Checksum of the whole batch. Tells a retry from a different batch with the same sequence, unless
-    /// [`Self::without_crc`] has erased it.
-    pub crc: u32,
-}
-
-impl ProducerInfo {
-    /// Reads a batch header and its checksum. `None` if the batch names no producer, or is a marker.
-    pub fn of(partition: PartitionId, header: &BatchHeader, crc: u32) -> Option<Self> {
-        (header.producer_id != ProducerId::NONE && !header.flags.is_control()).then_some(Self {
-            partition,
-            producer: header.producer_id,
-            epoch: header.producer_epoch,
-            sequence: header.base_sequence,
-            record_count: header.offsets,
-            // The leader has sealed such a batch again, so the producer's checksum is lost.
-            crc: if header.flags.has_append_time() { ANY_CRC } else { crc },
-        })
-    }
-
-    /// Returns the same batch, to be recognized by its sequence and record count alone.
-    #[must_use]
-    pub fn without_crc(self) -> Self {
-        Self { crc: ANY_CRC, ..self }
-    }
-
-    /// Reads the beginning of a stored batch. `None` if it names no producer.
-    pub fn read(partition: PartitionId, batch: &[u8]) -> Option<Self> {
-        let crc = u32::from_be_bytes(*batch.first_chunk()?);
-        Self::of(partition, &BatchHeader::decode(batch).ok()?, crc)
-    }
-}
 
 impl KnownBatch {
     /// The batch that `batch` describes, with the place where it was appended.
@@ -115,8 +71,7 @@ impl KnownBatch {
 
     /// Whether `batch`, which has the same sequence, is a retry of this one.
     fn is_retried_by(&self, batch: &ProducerInfo) -> bool {
-        let has_same_bytes = self.crc == batch.crc || self.crc == ANY_CRC || batch.crc == ANY_CRC;
-        self.record_count == batch.record_count && has_same_bytes
+        self.record_count == batch.record_count && batch.matches_crc(self.crc)
     }
 
     /// The sequence that the producer's next batch has.
@@ -265,7 +220,7 @@ impl Producers {
         self.last_append = Some(last.max(append_time));
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_key.len()
     }
 

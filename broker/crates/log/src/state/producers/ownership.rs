@@ -9,12 +9,10 @@ use corelog_base::producer::{is_foreign, is_proved};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{PartitionId, ProducerId};
 
-use super::{ProducerInfo, Producers};
-use crate::Log;
-use crate::format::owners::PairOwner;
+use super::Producers;
 use crate::format::transactions::TransactionEntry;
 use crate::state::transactions::Transactions;
-use crate::step::{AppendError, Body, Io, NO_PARTITION, NewEntry};
+use crate::step::ProducerInfo;
 
 impl Producers {
     /// The slots of an id in a partition. Either there is one, or their owners are different principals.
@@ -76,7 +74,7 @@ impl Producers {
     }
 
     /// The owner that must be announced before this batch. `None` if the fold finds the right pair without that.
-    fn owner_to_announce<'a>(
+    pub(crate) fn owner_to_announce<'a>(
         &'a self,
         batch: &ProducerInfo,
         sender: &'a Account,
@@ -99,59 +97,22 @@ impl Producers {
         };
         is_needed.then_some(owner)
     }
-}
 
-impl Log {
     /// False if it is certain that no other principal uses or has announced the id of this batch. Needs no lookup.
     #[inline]
     pub fn may_share_producer_id(&self, batch: &ProducerInfo) -> bool {
-        self.producers.shared_count > 0 || self.producers.announced_owner(batch).is_some()
+        self.shared_count > 0 || self.announced_owner(batch).is_some()
     }
 
     /// Whether this batch would replace the pair of another principal, since the table has no room for its sender's name.
     pub fn replaces_foreign_producer(&self, batch: &ProducerInfo, sender: &Account) -> bool {
-        let producers = &self.producers;
-        !producers.by_age.owners().can_name(sender)
-            && producers.is_used(batch.partition, batch.producer)
-            && !producers.contains(batch.partition, batch.producer, sender)
+        !self.by_age.owners().can_name(sender)
+            && self.is_used(batch.partition, batch.producer)
+            && !self.contains(batch.partition, batch.producer, sender)
     }
 
     /// The account that has lost a pair in the latest eviction.
     pub fn last_evicted_owner(&self) -> &Account {
-        &self.producers.last_evicted_owner
-    }
-
-    /// Makes sure that this batch will create or continue a pair of `sender`.
-    ///
-    /// # Errors
-    /// The reason why nothing was appended. The batch must not be appended either.
-    pub fn announce_owner(
-        &mut self,
-        io: &mut Io<'_>,
-        batch: &ProducerInfo,
-        sender: &Account,
-    ) -> Result<(), AppendError> {
-        let Some(owner) = self.producers.owner_to_announce(batch, sender, &self.tail.transactions)
-        else {
-            return Ok(());
-        };
-
-        let pair = PairOwner {
-            partition: batch.partition,
-            producer: batch.producer,
-            owner: owner.clone(),
-        };
-        let body = TransactionEntry::Owner(pair).encode();
-        let entry = NewEntry {
-            kind: EntryKind::Transaction.to_wire(),
-            partition: NO_PARTITION,
-            partition_at: 0,
-            record_count: 0,
-            body: Body::Bytes(&body),
-            crc_checked: true,
-            producer: None,
-            awaited: false,
-        };
-        self.append(io, entry).map(drop)
+        &self.last_evicted_owner
     }
 }

@@ -6,9 +6,13 @@
 //! Like the producers, this state is a fold over the lane's entries, and every checkpoint carries it. So a replica knows each
 //! outcome even if it has never seen the marker, which the cleaner may have removed.
 //!
+//! A *span* is the range of offsets from a transaction's first record in a partition to its latest
+//! one. After an abort it becomes an *aborted range*, by which readers skip those records.
+//!
 //! This module only records. The shard decides when a transaction joins and ends (`shard/src/data/transactions/`).
 
 mod atomic_outcomes;
+mod queries;
 mod shares;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,21 +26,17 @@ use corelog_base::producer::ProducerEpoch;
 use corelog_protocol::batch::{BatchFlags, BatchHeader, TransactionOutcome};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId, ProducerId};
-use corelog_protocol::message::{
-    AbortedRange, PartitionProducer, TRANSACTION_PAGE_MAX, producer_home,
-};
+use corelog_protocol::message::{AbortedRange, producer_home};
+pub use queries::AtomicHistory;
 use shares::Items;
 
 use super::partitions::{Partition, Partitions};
-use crate::Log;
 use crate::format::owners::OWNERS_FIXED_BYTES;
 use crate::format::transactions::{
     ITEM_BYTES, LaneTransaction, StoredRange, TransactionEntry, TransactionNumber,
     TransactionsImage,
 };
-use crate::step::{AppendError, Appended, Io, NO_PARTITION};
-use crate::store::reserve::ReserveAccess;
-use crate::write::append::EntrySpec;
+use crate::step::LogConfig;
 
 #[derive(Debug, Default)]
 pub struct Transactions {
@@ -54,17 +54,6 @@ pub struct Transactions {
     uncommitted_markers: VecDeque<(Lsn, PartitionId, Offset)>,
     /// Enlisted partitions of all unfinished transactions.
     state_count: usize,
-}
-
-/// The outcome of an atomic write, as far as the lane remembers it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AtomicHistory {
-    New,
-    Ended(TransactionOutcome),
-    /// The producer has made a later write since.
-    Superseded,
-    /// The write is a retry, and the lane may have forgotten its first copy.
-    Forgotten,
 }
 
 impl LaneTransaction {
@@ -155,6 +144,18 @@ impl Transactions {
         partitions
     }
 
+    /// Whether the last stable offset of every partition is its high watermark.
+    #[inline]
+    pub(crate) fn are_all_stable(&self) -> bool {
+        self.unstable.is_empty()
+    }
+
+    /// Whether the table is half full. The leader then has aborted records purged, so that their
+    /// ranges can go.
+    pub(crate) fn is_crowded(&self, config: &LogConfig) -> bool {
+        2 * self.item_count() >= config.transaction_items_max
+    }
+
     /// The last stable offset: the first record of a transaction without a committed marker, or else the high watermark.
     pub(crate) fn stable_end(&self, partition: &Partition) -> Offset {
         let of_partition = (partition.id, Offset(0))..(partition.id, partition.committed_end);
@@ -195,6 +196,8 @@ impl Transactions {
             return self.uncommitted_markers.push_back((header.lsn, partition, first));
         }
 
+        // Normally a `Join` has begun the transaction. If that entry is lost, the batch begins it,
+        // with an expired deadline.
         if self.get(producer.id).is_some_and(|unfinished| unfinished.producer != producer) {
             self.finish_previous(producer.id);
         }
@@ -304,6 +307,7 @@ impl Transactions {
         };
 
         self.state_count -= states.len();
+        // One item for the transaction itself, and one for each enlisted partition.
         for _ in 0..=states.len() {
             self.items.remove_one(&owner, None);
         }
@@ -381,6 +385,7 @@ impl Transactions {
         self.unstable =
             spans.map(|(partition, span)| (*partition, span.start)).chain(ended).collect();
 
+        // The counts by owner are not stored, since they follow from the rest.
         self.items = Items::default();
         for LaneTransaction { owner, spans, states, .. } in self.unfinished.values() {
             self.items.add(owner, None, 1 + states.len());
@@ -396,129 +401,5 @@ impl Transactions {
                 self.items.add(&range.owner, Some(range.partition), ranges.len());
             }
         }
-    }
-}
-
-impl Log {
-    pub fn transactions(&self) -> &Transactions {
-        &self.tail.transactions
-    }
-
-    /// The outcome of an atomic write whose producer has no unfinished transaction. `partition`: that of any of its batches.
-    ///
-    /// The outcome of a retry's first copy may be evicted or corrupt. The table of producers tells when that is possible: a
-    /// committed write has left its producer there for each of its partitions, and corruption empties that table.
-    pub fn atomic_history(
-        &self,
-        producer: ProducerId,
-        number: u64,
-        partition: Option<PartitionId>,
-        sent_before: bool,
-        sender: &Account,
-    ) -> AtomicHistory {
-        let (transactions, producers) = (&self.tail.transactions, &self.producers);
-        let is_known =
-            partition.is_some_and(|partition| producers.contains(partition, producer, sender));
-        // A producer has one write in flight. So if it has written since the corruption, its latest outcome is intact.
-        let may_be_corrupt = sent_before && producers.has_lost_batches() && !is_known;
-        let may_be_evicted = sent_before
-            && transactions.atomic_outcomes.may_have_evicted()
-            && (is_known || partition.is_none() || producers.may_have_forgotten(producer, sender));
-        match transactions.atomic_outcomes.latest(producer, sender) {
-            Some(latest) if latest.number > number => AtomicHistory::Superseded,
-            Some(latest) if latest.number == number => match latest.outcome {
-                // A leader also aborts a committed write whose `End` is corrupt, although consumers may have read it.
-                TransactionOutcome::Abort if may_be_corrupt => AtomicHistory::Forgotten,
-                outcome => AtomicHistory::Ended(outcome),
-            },
-            None if may_be_evicted => AtomicHistory::Forgotten,
-            _ if may_be_corrupt => AtomicHistory::Forgotten,
-            _ => AtomicHistory::New,
-        }
-    }
-
-    /// The last stable offset of a partition whose high watermark is `committed_end`.
-    #[inline]
-    pub fn stable_end(&self, partition: PartitionId, committed_end: Offset) -> Offset {
-        let transactions = &self.tail.transactions;
-        if transactions.unstable.is_empty() {
-            return committed_end;
-        }
-        let known = self.partitions.get(partition);
-        known.map_or(committed_end, |partition| {
-            transactions.stable_end(partition).min(committed_end)
-        })
-    }
-
-    /// The producers of a partition. Those with an unfinished transaction come first, the oldest one first.
-    pub fn describe_producers(&self, partition: PartitionId) -> Vec<PartitionProducer> {
-        let describe = |transaction: &LaneTransaction| {
-            let ProducerEpoch { id: producer, epoch } = transaction.producer;
-            let first_offset = transaction.first_offset(partition)?;
-            let last =
-                self.producers.describe(partition, producer..=producer).next().unwrap_or_default();
-            Some(PartitionProducer { producer, epoch, is_open: true, first_offset, ..last })
-        };
-        let mut producers: Vec<_> =
-            self.tail.transactions.unfinished().filter_map(describe).collect();
-        producers.sort_by_key(|producer| producer.first_offset);
-        let is_open = |id| {
-            self.tail
-                .transactions
-                .get(id)
-                .is_some_and(|transaction| transaction.first_offset(partition).is_some())
-        };
-        let all = self.producers.describe(partition, ProducerId(0)..=ProducerId::MAX);
-        producers.extend(all.filter(|known| !is_open(known.producer)).take(TRANSACTION_PAGE_MAX));
-        producers.truncate(TRANSACTION_PAGE_MAX);
-        producers
-    }
-
-    /// Appends a step of a transaction. The shard must call `on_turn` afterwards.
-    ///
-    /// # Errors
-    /// The reason why nothing was appended.
-    pub fn append_transaction_entry(
-        &mut self,
-        io: &mut Io<'_>,
-        entry: &TransactionEntry,
-    ) -> Result<Appended, AppendError> {
-        self.append_for_transaction(
-            io,
-            EntrySpec::own(EntryKind::Transaction, NO_PARTITION, &entry.encode()),
-        )
-    }
-
-    /// Appends the marker that ends a producer's transaction in a partition. The shard must call `on_turn` afterwards.
-    ///
-    /// # Errors
-    /// The reason why nothing was appended.
-    pub fn append_marker(
-        &mut self,
-        io: &mut Io<'_>,
-        partition: PartitionId,
-        producer: ProducerEpoch,
-        outcome: TransactionOutcome,
-    ) -> Result<Appended, AppendError> {
-        let marker = outcome.marker(producer.id, producer.epoch, io.now.wall.0);
-        let entry =
-            EntrySpec { record_count: 1, ..EntrySpec::own(EntryKind::Batch, partition, &marker) };
-        self.append_for_transaction(io, entry)
-    }
-
-    /// These entries may use the reserve like the state of groups. Otherwise an open transaction on a full disk would block
-    /// the compaction that frees it.
-    fn append_for_transaction(
-        &mut self,
-        io: &mut Io<'_>,
-        entry: EntrySpec<'_>,
-    ) -> Result<Appended, AppendError> {
-        self.check_open()?;
-        self.follow_clock(io);
-        let access =
-            if self.is_reserve_spent() { ReserveAccess::None } else { ReserveAccess::State };
-        let appended = self.append_entry(io, EntrySpec { access, ..entry })?;
-        self.writer.flush_now();
-        Ok(appended)
     }
 }

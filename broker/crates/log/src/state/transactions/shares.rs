@@ -9,8 +9,9 @@ use std::ops::Range;
 use corelog_base::account::{Account, share};
 use corelog_protocol::ids::PartitionId;
 
-use crate::Log;
+use super::Transactions;
 use crate::state::owners::{Owners, decrement};
+use crate::step::LogConfig;
 
 /// The items of a lane, by owner.
 #[derive(Debug, Default)]
@@ -40,11 +41,10 @@ impl Items {
     }
 }
 
-impl Log {
+impl Transactions {
     /// The owner that a new transaction of this account gets.
-    pub fn transaction_owner(&self, account: Account) -> Account {
-        let transactions = self.transactions();
-        let tables = [&transactions.items.owners, transactions.atomic_outcomes.owners()];
+    pub fn owner_for(&self, account: Account) -> Account {
+        let tables = [&self.items.owners, self.atomic_outcomes.owners()];
         if tables.iter().all(|owners| owners.can_name(&account)) {
             account
         } else {
@@ -53,16 +53,18 @@ impl Log {
     }
 
     /// Whether `owner` may add so many items for the topic with these partitions.
-    pub fn has_room_for_transaction_items(
+    pub fn has_room_for(
         &self,
+        config: &LogConfig,
         owner: &Account,
         topic: impl Iterator<Item = Range<PartitionId>>,
         count: usize,
     ) -> bool {
-        let owners = &self.transactions().items.owners;
-        let capacity = self.common.config.transaction_items_max;
-        let held = self.transactions().item_count();
+        let owners = &self.items.owners;
+        let capacity = config.transaction_items_max;
+        let held = self.item_count();
 
+        // A client can make more accounts by changing its id, so its tenant has a limit too.
         let held_by_tenant = owners.held_by_tenant(&owner.tenant());
         let held_by_other_tenants = held.saturating_sub(held_by_tenant);
         if held_by_tenant + count > share::tenant_ceiling(capacity, held_by_other_tenants) {
@@ -70,43 +72,37 @@ impl Log {
         }
 
         let wanted = owners.held_by(owner) + count;
-        let ceiling = self.transaction_ceiling(owner);
+        let ceiling = self.ceiling(config, owner);
         if wanted <= ceiling {
             return true;
         }
 
         // Several programs may share an account. So it gets an eighth more, for topics that hold less than is left of that.
-        let in_topic = topic.flat_map(|partitions| self.transaction_items_of(owner, partitions));
+        let in_topic = topic.flat_map(|partitions| self.items_of(owner, partitions));
         let held_in_topic: usize = in_topic.map(|(_, held)| held).sum();
         wanted + held_in_topic <= ceiling + ceiling / 8
     }
 
     /// The items of an owner in each of these partitions that has any.
-    pub fn transaction_items_of(
+    pub fn items_of(
         &self,
         owner: &Account,
         partitions: Range<PartitionId>,
     ) -> impl Iterator<Item = (PartitionId, usize)> {
         let keys = (owner.clone(), partitions.start)..(owner.clone(), partitions.end);
-        self.transactions()
-            .items
-            .by_partition
-            .range(keys)
-            .map(|((_, partition), held)| (*partition, *held))
+        self.items.by_partition.range(keys).map(|((_, partition), held)| (*partition, *held))
     }
 
     /// The largest owner with the number of its items, if it has used seven eighths of its share.
-    pub fn crowding_transaction_owner(&self) -> Option<(&Account, usize)> {
-        let owners = &self.transactions().items.owners;
+    pub fn crowding_owner(&self, config: &LogConfig) -> Option<(&Account, usize)> {
+        let owners = &self.items.owners;
         let owner = owners.largest()?;
         let held = owners.held_by(owner);
-        (8 * held >= 7 * self.transaction_ceiling(owner)).then_some((owner, held))
+        (8 * held >= 7 * self.ceiling(config, owner)).then_some((owner, held))
     }
 
-    fn transaction_ceiling(&self, owner: &Account) -> usize {
-        let transactions = self.transactions();
-        let held_by_others =
-            transactions.item_count().saturating_sub(transactions.items.owners.held_by(owner));
-        share::ceiling(self.common.config.transaction_items_max, held_by_others)
+    fn ceiling(&self, config: &LogConfig, owner: &Account) -> usize {
+        let held_by_others = self.item_count().saturating_sub(self.items.owners.held_by(owner));
+        share::ceiling(config.transaction_items_max, held_by_others)
     }
 }

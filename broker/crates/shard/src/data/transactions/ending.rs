@@ -80,7 +80,10 @@ impl ParticipantHandler<'_> {
             number,
         }));
         Ok(TransactionProducersReply {
-            producers: lane.log().describe_producers(request.partition),
+            producers: lane
+                .log()
+                .transactions()
+                .describe_producers(lane.log().producers(), request.partition),
         })
     }
 

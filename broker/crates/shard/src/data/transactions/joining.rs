@@ -287,7 +287,7 @@ impl Participant {
         let Some(write) = queue.writes.front() else { return };
         let owner =
             if is_proved(&writer.login) { owner } else { write.join_request.sender.account() };
-        let owner = lane.log().transaction_owner(owner);
+        let owner = lane.log().transactions().owner_for(owner);
         if require_room(cx, lane.log(), &owner, write.partition, JOIN_ITEMS).is_err() {
             return;
         }
@@ -377,7 +377,7 @@ impl ParticipantHandler<'_> {
                 }
                 Err(Halt::NeedsJoin) => {
                     let log = self.lanes[lane].log();
-                    let owner = log.transaction_owner(write.join_request.sender.account());
+                    let owner = log.transactions().owner_for(write.join_request.sender.account());
                     let Err(refusal) = require_room(cx, log, &owner, write.partition, JOIN_ITEMS)
                     else {
                         self.ask_to_join(cx, lane, &mut queue);

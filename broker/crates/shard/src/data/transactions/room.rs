@@ -32,16 +32,21 @@ pub(in crate::data) fn require_room(
     let ranges = cx.view.state().topic_of(partition).into_iter().flat_map(|topic| &topic.ranges);
     let topic =
         ranges.map(|range| range.first..PartitionId(range.first.0.saturating_add(range.count)));
-    if log.has_room_for_transaction_items(owner, topic, count) { Ok(()) } else { Err(NO_ROOM) }
+    if log.transactions().has_room_for(log.config(), owner, topic, count) {
+        Ok(())
+    } else {
+        Err(NO_ROOM)
+    }
 }
 
 /// Names the account that has nearly used its share of a lane, with its largest topic.
 pub(super) fn fault(cx: &Cx<'_>, lane: &Lane) -> Option<Fault> {
     let log = lane.log();
-    let (owner, held) = log.crowding_transaction_owner()?;
+    let (owner, held) = log.transactions().crowding_owner(log.config())?;
 
     let mut by_topic = BTreeMap::new();
-    for (partition, count) in log.transaction_items_of(owner, PartitionId(0)..PartitionId(u32::MAX))
+    for (partition, count) in
+        log.transactions().items_of(owner, PartitionId(0)..PartitionId(u32::MAX))
     {
         if let Some(topic) = cx.view.state().topic_of(partition) {
             let (_, sum) = by_topic.entry(topic.id).or_insert((topic, 0));

@@ -272,7 +272,14 @@ impl ParticipantHandler<'_> {
                     let sent_before = job.rest.sent_before;
                     let partition = job.rest.batches.first().map(|batch| batch.partition);
                     let sender = join_request.sender.account();
-                    match log.atomic_history(producer.id, number, partition, sent_before, &sender) {
+                    match log.transactions().atomic_history(
+                        log.producers(),
+                        producer.id,
+                        number,
+                        partition,
+                        sent_before,
+                        &sender,
+                    ) {
                         AtomicHistory::Ended(TransactionOutcome::Abort) => return Ok(Err(ABORTED)),
                         AtomicHistory::Ended(TransactionOutcome::Commit) => return Ok(Ok(())),
                         AtomicHistory::Forgotten => return Ok(Err(FORGOTTEN)),
@@ -281,7 +288,7 @@ impl ParticipantHandler<'_> {
                         AtomicHistory::New => {}
                     }
 
-                    let owner = log.transaction_owner(sender);
+                    let owner = log.transactions().owner_for(sender);
                     if let Some(partition) = job.rest.partitions().chain(job.home).next() {
                         require_room(cx, log, &owner, partition, JOIN_ITEMS)?;
                     }

@@ -6,20 +6,25 @@
 //! Until the last step the copy looks like a log that has lost its files, so it never passes for a complete one. Nothing is
 //! written to the source, whose disk may be full. A failure of the copy does not fail the log.
 //!
+//! A *source* is a segment of the log, and a *target* is its file on the other disk.
+//!
 //! The vote is not copied. The replica makes a new one as if it had lost it (`shard/src/lanes/replication/lost_vote.rs`).
+
+mod source;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::ops::Range;
 
 use corelog_base::io::disk::{DirectoryId, DiskDone, DiskOrder, DiskPath, FileId};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::ids::Epoch;
+pub use source::Original;
+use source::Source;
 
-use super::segment::IndexLocation;
-use crate::Log;
 use crate::format::manifest::Manifest;
 use crate::format::name;
-use crate::step::{Common, Io, Phase, Purpose};
+use crate::step::{Common, Io, Lifecycle, Purpose};
 
 /// Bytes of one read and write.
 const PIECE_BYTES: u64 = 512 << 10;
@@ -30,7 +35,7 @@ const NEARLY_DONE_BYTES: u64 = 4 << 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CopyState {
     Copying,
-    /// Little is left: see [`Log::stop_with_copy`].
+    /// Little is left: see [`crate::Log::stop_with_copy`].
     NearlyDone,
     /// The copy is durable, and has all that the stopped log has.
     Complete,
@@ -47,33 +52,12 @@ enum Stage {
     AwaitingStop,
     /// The log writes nothing more.
     Finishing,
+    /// All segments are copied, and the manifest that lists them is being written.
+    ListingSegments,
     /// Only the first manifest is written: the source is lost.
     Abandoning,
     /// All is decided. The open file remains to be closed.
     Ending(CopyState),
-}
-
-/// A segment of the log, as far as it will not change any more.
-#[derive(Clone, Copy, Debug)]
-struct Source {
-    sequence: u64,
-    nonce: u64,
-    file: FileId,
-    file_bytes: u64,
-    /// End of the bytes that can be copied now.
-    end: u64,
-    /// Start and end of the unused bytes between the commits and the footer.
-    unused: (u64, u64),
-}
-
-impl Source {
-    /// The next bytes to copy from this position on, as start and end.
-    fn next_part(&self, position: u64) -> (u64, u64) {
-        match self.unused {
-            (start, _) if position < start => (position, start),
-            (_, end) => (position.max(end), self.end),
-        }
-    }
 }
 
 /// The file in the target directory that stands for a segment.
@@ -97,8 +81,7 @@ pub struct DiskCopy {
     targets: BTreeMap<u64, Target>,
     /// The content of the manifest's next write.
     manifest: Manifest,
-    /// `manifest` lists the real segments. Before that it lists one that does not exist.
-    is_manifest_final: bool,
+
     /// Size of the file that waits for a look at the free space.
     needed_bytes: u64,
     /// Bytes that may be copied until the next allowance. Negative after a larger piece.
@@ -108,17 +91,18 @@ pub struct DiskCopy {
 }
 
 impl DiskCopy {
-    fn new(to: DirectoryId, stage: Stage, epoch: Epoch, common: &Common, io: &mut Io<'_>) -> Self {
+    /// `epoch`: the lane's present one.
+    pub fn new(to: DirectoryId, epoch: Epoch, common: &Common, io: &mut Io<'_>) -> Self {
         let (lane, file) = (common.config.lane, io.ops.next_file(common.config.owner));
         let mut copy = Self {
             to,
-            stage,
+            stage: Stage::Running,
             script: Vec::new(),
             order: None,
             open: None,
             targets: BTreeMap::new(),
             manifest: Manifest::of_vanished_log(),
-            is_manifest_final: false,
+
             needed_bytes: 0,
             allowance: 0,
             copied_bytes: 0,
@@ -137,6 +121,101 @@ impl DiskCopy {
         copy
     }
 
+    /// Makes this the copy of a failed log: it ends after the first manifest.
+    pub fn without_entries(self) -> Self {
+        Self { stage: Stage::Abandoning, ..self }
+    }
+
+    pub fn allow(&mut self, bytes: u64) {
+        // Only one unused allowance is kept, so that a pause is not followed by a long burst.
+        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+        self.allowance = self.allowance.min(bytes).saturating_add(bytes);
+    }
+
+    pub fn cancel(&mut self) {
+        self.end(CopyState::Cancelled);
+    }
+
+    /// The log is about to stop for this copy. Any other stop cancels the copy.
+    pub fn await_stop(&mut self) {
+        if self.stage == Stage::Running {
+            self.stage = Stage::AwaitingStop;
+        }
+    }
+
+    /// The stopping log has made its last write.
+    pub fn on_last_write(&mut self) {
+        if self.stage == Stage::AwaitingStop {
+            self.stage = Stage::Finishing;
+        }
+    }
+
+    pub fn state(&self, lifecycle: &Lifecycle) -> CopyState {
+        let is_steady = lifecycle.is_running() || lifecycle.is_dormant();
+        match self.stage {
+            Stage::Ending(state) if self.is_over() => state,
+            Stage::Running if is_steady && self.left_bytes <= NEARLY_DONE_BYTES => {
+                CopyState::NearlyDone
+            }
+            _ => CopyState::Copying,
+        }
+    }
+
+    pub fn copied_bytes(&self) -> u64 {
+        self.copied_bytes
+    }
+
+    /// Gives the next order, if none is in flight.
+    pub fn advance(&mut self, common: &mut Common, io: &mut Io<'_>, original: &Original<'_>) {
+        if self.stage != Stage::Abandoning && common.failure.is_some() {
+            self.end(CopyState::Failed);
+        } else if self.stage == Stage::Running && original.lifecycle.is_closing() {
+            self.cancel();
+        }
+        if self.order.is_some() {
+            return;
+        }
+
+        if self.script.is_empty() {
+            self.plan_next(common, io, original);
+        }
+        let order = match self.stage {
+            // The rest of the script is void, and only the open file matters.
+            Stage::Ending(_) => self.open.map(|(file, _)| DiskOrder::Close { file }),
+            _ => self.script.pop(),
+        };
+        if let Some(order) = order {
+            self.give(common, io, order);
+        }
+    }
+
+    /// All planned orders are complete: decides on the next ones.
+    fn plan_next(&mut self, common: &Common, io: &mut Io<'_>, original: &Original<'_>) {
+        match self.stage {
+            Stage::Running if self.allowance > 0 && original.lifecycle.is_recovered() => {
+                self.plan_segments(common, io, &original.sources(false));
+            }
+            Stage::Finishing => {
+                // The replica is out of service now, so the allowance does not count.
+                if self.plan_segments(common, io, &original.sources(true)) {
+                    return;
+                }
+                self.manifest = original.final_manifest(&common.config);
+                self.stage = Stage::ListingSegments;
+
+                // The names of the segments must be durable before the manifest lists them.
+                let lane = common.config.lane;
+                let file = io.ops.next_file(common.config.owner);
+                self.plan([
+                    DiskOrder::SyncFolder { place: name::folder(self.to, lane) },
+                    DiskOrder::Open { file, place: name::manifest(self.to, lane) },
+                ]);
+            }
+            Stage::Abandoning | Stage::ListingSegments => self.end(CopyState::Complete),
+            Stage::Running | Stage::AwaitingStop | Stage::Ending(_) => {}
+        }
+    }
+
     fn plan<const N: usize>(&mut self, orders: [DiskOrder; N]) {
         self.script.extend(orders.into_iter().rev());
     }
@@ -152,7 +231,7 @@ impl DiskCopy {
     }
 
     /// True if no order is in flight, and none will follow.
-    fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         matches!(self.stage, Stage::Ending(_)) && self.order.is_none() && self.open.is_none()
     }
 
@@ -166,7 +245,7 @@ impl DiskCopy {
     }
 
     /// The order in flight is complete. A read is followed by its write at once, which takes the slot.
-    fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) {
+    pub fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) {
         let Some(order) = self.order.take() else { return };
 
         let has_room = |free_bytes: u64| {
@@ -285,166 +364,12 @@ impl DiskCopy {
 
     fn plan_piece(&mut self, io: &mut Io<'_>, source: &Source) {
         let Some(target) = self.targets.get_mut(&source.sequence) else { return };
-        let (position, end) = source.next_part(target.end);
+        let Range { start: position, end } = source.next_part(target.end);
         let len = (end - position).min(PIECE_BYTES);
         target.end = position + len;
         self.allowance -= len as i64;
         self.copied_bytes += len;
         let slot = io.memory.allocate(len as usize);
         self.plan([DiskOrder::Read { file: source.file, position, slot, len: len as u32 }]);
-    }
-}
-
-impl Log {
-    /// Begins to copy the log to another data directory, which has no files of this lane. `epoch`: the lane's present one.
-    /// [`Self::allow_copy`] sets the pace.
-    pub fn begin_copy(&mut self, io: &mut Io<'_>, to: DirectoryId, epoch: Epoch) {
-        self.begin_copy_in(io, to, Stage::Running, epoch);
-    }
-
-    /// Like [`Self::begin_copy`] for a failed log, but copies no entries. The log there starts as one that has lost its files.
-    pub fn begin_empty_copy(&mut self, io: &mut Io<'_>, to: DirectoryId, epoch: Epoch) {
-        assert!(self.common.failure.is_some());
-        self.begin_copy_in(io, to, Stage::Abandoning, epoch);
-    }
-
-    fn begin_copy_in(&mut self, io: &mut Io<'_>, to: DirectoryId, stage: Stage, epoch: Epoch) {
-        assert!(self.copy.as_ref().is_none_or(|copy| copy.is_over()), "one copy at a time");
-        self.copy = Some(Box::new(DiskCopy::new(to, stage, epoch, &self.common, io)));
-        self.advance_copy(io);
-    }
-
-    /// Lets the copy go on by so many bytes. Unused bytes of the call before are kept, older ones are not.
-    pub fn allow_copy(&mut self, io: &mut Io<'_>, bytes: u64) {
-        if let Some(copy) = &mut self.copy {
-            let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
-            copy.allowance = copy.allowance.min(bytes).saturating_add(bytes);
-            self.advance_copy(io);
-        }
-    }
-
-    /// Ends the copy. Its files stay where they are.
-    pub fn cancel_copy(&mut self, io: &mut Io<'_>) {
-        if let Some(copy) = &mut self.copy {
-            copy.end(CopyState::Cancelled);
-            self.advance(io);
-        }
-    }
-
-    /// Like [`Self::stop`], but completes the copy before the files are closed.
-    pub fn stop_with_copy(&mut self, io: &mut Io<'_>) {
-        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.stage == Stage::Running) {
-            copy.stage = Stage::AwaitingStop;
-        }
-        self.stop(io);
-    }
-
-    /// The state of the last copy that was begun, and its bytes so far. An end is reported when its files are closed.
-    pub fn copy_state(&self) -> Option<(CopyState, u64)> {
-        let copy = self.copy.as_ref()?;
-        let is_steady = matches!(self.lifecycle.phase(), Phase::Running | Phase::Dormant);
-        let state = match copy.stage {
-            Stage::Ending(state) if copy.is_over() => state,
-            Stage::Running if is_steady && copy.left_bytes <= NEARLY_DONE_BYTES => {
-                CopyState::NearlyDone
-            }
-            _ => CopyState::Copying,
-        };
-        Some((state, copy.copied_bytes))
-    }
-
-    pub(crate) fn on_copy_done(&mut self, io: &mut Io<'_>, done: &DiskDone) {
-        if let Some(copy) = &mut self.copy {
-            copy.on_done(&mut self.common, io, done);
-        }
-    }
-
-    /// The stopping log has made its last write. True if no copy needs its files any more.
-    pub(crate) fn finish_copy(&mut self, io: &mut Io<'_>) -> bool {
-        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.stage == Stage::AwaitingStop) {
-            copy.stage = Stage::Finishing;
-        }
-        self.advance_copy(io);
-        self.copy.as_ref().is_none_or(|copy| copy.is_over())
-    }
-
-    /// Gives the copy's next order, if none is in flight.
-    #[cold]
-    pub(crate) fn advance_copy(&mut self, io: &mut Io<'_>) {
-        let Some(mut copy) = self.copy.take() else { return };
-        if copy.stage != Stage::Abandoning && self.common.failure.is_some() {
-            copy.end(CopyState::Failed);
-        } else if copy.stage == Stage::Running && self.lifecycle.is_closing() {
-            copy.end(CopyState::Cancelled);
-        }
-        if copy.order.is_none() {
-            if copy.script.is_empty() {
-                self.plan_copy(&mut copy, io);
-            }
-            let order = match (copy.stage, copy.open) {
-                (Stage::Ending(_), open) => open.map(|(file, _)| DiskOrder::Close { file }),
-                _ => copy.script.pop(),
-            };
-            if let Some(order) = order {
-                copy.give(&mut self.common, io, order);
-            }
-        }
-        self.copy = Some(copy);
-    }
-
-    /// All planned orders are complete: decides on the next ones.
-    fn plan_copy(&mut self, copy: &mut DiskCopy, io: &mut Io<'_>) {
-        let lane = self.common.config.lane;
-        match copy.stage {
-            Stage::Running if copy.allowance > 0 && self.lifecycle.is_recovered() => {
-                copy.plan_segments(&self.common, io, &self.copy_sources(false));
-            }
-            Stage::Abandoning => copy.end(CopyState::Complete),
-            Stage::Finishing if copy.is_manifest_final => copy.end(CopyState::Complete),
-            Stage::Finishing => {
-                if !copy.plan_segments(&self.common, io, &self.copy_sources(true)) {
-                    copy.manifest = self.current_manifest();
-                    // Without a promise in the manifest, the missing vote is not reported as a loss.
-                    copy.manifest.promised = Epoch(0);
-                    copy.is_manifest_final = true;
-                    let file = io.ops.next_file(self.common.config.owner);
-                    copy.plan([
-                        DiskOrder::SyncFolder { place: name::folder(copy.to, lane) },
-                        DiskOrder::Open { file, place: name::manifest(copy.to, lane) },
-                    ]);
-                }
-            }
-            Stage::Running | Stage::AwaitingStop | Stage::Ending(_) => {}
-        }
-    }
-
-    /// The segments by sequence. `is_final`: the log writes nothing more.
-    fn copy_sources(&self, is_final: bool) -> Vec<Source> {
-        let mut sources = Vec::new();
-        for sealed in self.segments.sealed().iter().filter(|sealed| !sealed.is_unused) {
-            let (end, unused) = match sealed.index_location {
-                IndexLocation::Footer(trailer) => {
-                    (sealed.file_bytes, (sealed.commits_end, trailer.image_position))
-                }
-                // The segment's last commits or its footer may be in flight.
-                _ if !is_final && self.writer.pipeline.is_in_flight(sealed.file) => (0, (0, 0)),
-                IndexLocation::Memory if !is_final => (sealed.commits_end, (0, 0)),
-                // Recovery walks such a segment, and needs the traces of damaged commits behind the last one.
-                _ => (sealed.file_bytes, (0, 0)),
-            };
-            let (sequence, nonce, file, file_bytes) =
-                (sealed.sequence, sealed.nonce, sealed.file, sealed.file_bytes);
-            sources.push(Source { sequence, nonce, file, file_bytes, end, unused });
-        }
-
-        if let Some(active) = self.segments.active() {
-            let (sequence, nonce, file, file_bytes) =
-                (active.sequence, active.nonce, active.file, active.file_bytes);
-            let end = active.durable_position;
-            sources.push(Source { sequence, nonce, file, file_bytes, end, unused: (0, 0) });
-        }
-
-        sources.sort_by_key(|source| source.sequence);
-        sources
     }
 }

@@ -1,0 +1,138 @@
+//! Judges each sealed segment by itself: may it be dropped, may it be rewritten, and is that worth
+//! it now? `plan` then chooses among the segments that are due.
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_protocol::ids::Lsn;
+
+use super::Cleaner;
+use super::plan::{Candidate, Readiness};
+use super::swap::CleanContext;
+use crate::format::COMMITS_START;
+use crate::store::segment::{CleaningState, IndexLocation, SealedSegment};
+
+/// Ticks for which a half-alive segment waits, since the rest often expires soon. Emptier segments wait less.
+const WAIT_TICKS: u64 = 120;
+
+/// The judgment of one segment.
+pub struct Assessment {
+    pub candidate: Candidate,
+    /// To be stored with the segment until the next tick.
+    pub state: CleaningState,
+    /// Since when the segment has been due, if it is.
+    pub due_at: Option<Monotonic>,
+    /// A rewrite is allowed and worthwhile, now or after a wait.
+    pub is_cleanable: bool,
+}
+
+impl Cleaner {
+    /// True if the segment has to stay as it is, however little of it is alive.
+    fn is_pinned(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
+        // The active segment's checkpoint must be durable before an older one goes.
+        cx.segments.active().is_none_or(|active| active.durable_position == COMMITS_START)
+            || cx.committed_end < Some(sealed.end_lsn)
+            || cx.writer.is_in_flight(sealed.file)
+            || sealed.replay_end > self.needed_from.0
+    }
+
+    pub(super) fn may_drop_oldest(&self, cx: &CleanContext<'_, '_>) -> bool {
+        let sealed = cx.segments.sealed();
+
+        let Some(oldest) = sealed.front() else { return false };
+        // The first segment of a replicated log stays until the first one with batches has expired: a log that still has all
+        // its batches can send them to a new follower without a snapshot.
+        let decisive = match cx.common.config.replicated && oldest.first_lsn == Lsn(0) {
+            true => sealed.iter().find(|sealed| !sealed.parts.is_empty()),
+            false => Some(oldest),
+        };
+        decisive.is_some_and(|sealed| sealed.is_expired(cx.partitions))
+            && !self.is_pinned(cx, oldest)
+            && !cx.is_in_use(oldest)
+    }
+
+    pub(super) fn may_rewrite(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
+        !self.is_pinned(cx, sealed)
+            && sealed.first_lsn < cx.cleanable_end
+            && !sealed.is_empty()
+            && cx.tail.epochs.of(sealed.first_lsn).is_some()
+    }
+
+    /// Decides whether a sealed segment is due for a rewrite.
+    pub(super) fn assess(&self, cx: &CleanContext<'_, '_>, at: usize) -> Assessment {
+        let sealed = &cx.segments.sealed()[at];
+        let now = cx.io.now.monotonic;
+        let SealedSegment { first_lsn, end_lsn, file_bytes, .. } = *sealed;
+        let superseded = cx.compactor.superseded_in(first_lsn..end_lsn);
+        let kept_bytes = kept_bytes(sealed, superseded.bytes);
+        let kept_points =
+            sealed.point_count() * kept_bytes.min(sealed.batch_bytes) / sealed.batch_bytes.max(1);
+
+        // A tiny segment loses its superseded records at once, unless a scan is about to find more.
+        let is_cheap = superseded.bytes > 0
+            && !cx.compactor.is_scanning()
+            && file_bytes <= cx.common.config.segment_bytes / 64;
+
+        let is_erased =
+            self.erasure.is_some_and(|erasure| erasure.is_due(sealed, cx.partitions, now));
+        let is_urgent = superseded.is_strict || is_cheap || is_erased;
+
+        // At half, a rewrite frees as much as it writes. A low disk accepts a worse trade.
+        let eighths_max = if self.is_space_low { 7 } else { 4 };
+        let is_worthwhile = is_urgent || 8 * kept_bytes <= eighths_max * file_bytes;
+
+        let state = match sealed.cleaning {
+            CleaningState::RetryAt(at) if now < at => sealed.cleaning,
+            _ if !is_worthwhile => CleaningState::NotWorthwhile,
+            CleaningState::WorthwhileSince(_) => sealed.cleaning,
+            _ => CleaningState::WorthwhileSince(now),
+        };
+
+        // The more of a segment is alive, the longer it waits: entries that die meanwhile need no copy.
+        let wait = match is_urgent || self.is_space_low {
+            true => Nanos(0),
+            false => cx.common.config.ticks(2 * WAIT_TICKS * kept_bytes / file_bytes),
+        };
+
+        // A rewrite would fail at a corrupt entry, but does not read a segment in which all has
+        // expired.
+        let is_corrupt = cx.damage.next_corrupt(first_lsn).is_some_and(|lsn| lsn < end_lsn);
+        let is_possible = self.may_rewrite(cx, sealed)
+            && (end_lsn <= cx.cleanable_end || superseded.is_strict)
+            && (!is_corrupt || sealed.is_expired(cx.partitions));
+        let room = cx
+            .common
+            .free_bytes
+            .map_or(u64::MAX, |free| free.saturating_sub(cx.common.config.reserve_least_bytes));
+        let mut due_at = None;
+        let readiness = match state {
+            // The new file must fit, and only a tiny one may take from the metadata's reserve.
+            _ if !is_possible || kept_bytes > room.max(32 << 10) => Readiness::Pinned,
+            CleaningState::RetryAt(_) => Readiness::Pinned,
+            CleaningState::WorthwhileSince(since) if now >= since + wait => {
+                due_at = Some(since + wait);
+                Readiness::Due
+            }
+            _ => Readiness::Idle,
+        };
+
+        let is_adjacent = at > 0 && cx.segments.sealed()[at - 1].end_lsn == first_lsn;
+        let candidate = Candidate { file_bytes, kept_bytes, kept_points, readiness, is_adjacent };
+        Assessment { candidate, state, due_at, is_cleanable: is_worthwhile && is_possible }
+    }
+}
+
+/// Estimates the size of a segment after a rewrite.
+fn kept_bytes(sealed: &SealedSegment, superseded_bytes: u64) -> u64 {
+    let stuck = if sealed.expired_bytes < sealed.batch_bytes { sealed.stuck_bytes } else { 0 };
+    let dead = (sealed.expired_bytes - stuck + superseded_bytes).min(sealed.batch_bytes);
+    if sealed.replaces_through.is_none() {
+        return sealed.batch_bytes - dead;
+    }
+    // Header, gaps and footer of a rewritten segment shrink only with its batches. Counted as dead, they would have it
+    // rewritten forever.
+    let unused = match &sealed.index_location {
+        IndexLocation::Footer(trailer) => trailer.image_position.saturating_sub(sealed.commits_end),
+        _ => 0,
+    };
+    let used = sealed.file_bytes - unused;
+    used - (u128::from(used) * u128::from(dead) / u128::from(sealed.batch_bytes.max(1))) as u64
+}

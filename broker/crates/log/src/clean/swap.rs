@@ -1,0 +1,85 @@
+//! Takes segments out of the log, and puts rewritten ones in. Every part that knows something about
+//! a segment learns of that here, within one step. The files are removed later (`removal`).
+
+use corelog_protocol::ids::Lsn;
+
+use super::rewrite::RewriteContext;
+use crate::compact::Compactor;
+use crate::read::Reads;
+use crate::repair::damage::Damage;
+use crate::retention::Retainer;
+use crate::state::partitions::Partitions;
+use crate::state::tail::Tail;
+use crate::step::{Common, Io, Purpose};
+use crate::store::manifest::ManifestFile;
+use crate::store::segment::SealedSegment;
+use crate::store::segments::Segments;
+use crate::write::writer::Writer;
+
+/// The parts of the log that change when a segment leaves it, and the limits of cleaning.
+pub struct CleanContext<'a, 'i> {
+    pub io: &'a mut Io<'i>,
+    pub common: &'a mut Common,
+    pub tail: &'a mut Tail,
+    pub writer: &'a mut Writer,
+    pub segments: &'a mut Segments,
+    pub manifest: &'a mut ManifestFile,
+    pub partitions: &'a mut Partitions,
+    pub reads: &'a mut Reads,
+    pub damage: &'a mut Damage,
+    pub compactor: &'a mut Compactor,
+    pub retention: &'a Retainer,
+    /// Entries below this LSN are committed. `None` while recovered log starts may still be truncated.
+    pub committed_end: Option<Lsn>,
+    /// See [`crate::Log::cleanable_end`].
+    pub cleanable_end: Lsn,
+    /// Smallest file that is worth reusing, in bytes.
+    pub reusable_bytes: u64,
+}
+
+impl<'i> CleanContext<'_, 'i> {
+    pub(super) fn rewriting(&mut self) -> RewriteContext<'_, 'i> {
+        let Self { io, common, reads, tail, writer, segments, partitions, compactor, .. } = self;
+        RewriteContext { io, common, reads, tail, writer, segments, partitions, compactor }
+    }
+
+    /// Whether a disk order may be in flight for the segment's file.
+    pub(super) fn is_in_use(&self, sealed: &SealedSegment) -> bool {
+        self.reads.is_reading(sealed.sequence)
+            || self.retention.is_reading(sealed.sequence)
+            || self.damage.is_rewriting(sealed.sequence)
+            || self.segments.is_writing_footer(sealed.sequence)
+            || self.common.has_order(Purpose::CopyRead(sealed.sequence))
+    }
+
+    /// Takes a segment out of the log.
+    pub(super) fn take_segment(&mut self, at: usize) -> SealedSegment {
+        let sealed = self.segments.remove_sealed(at);
+        self.manifest.on_segments_changed();
+        self.damage.forget_segment(self.io.memory, &sealed);
+        self.reads.forget_places(self.io.memory, sealed.sequence);
+        self.compactor.on_cleaned(&sealed);
+        sealed.parts.iter().for_each(|part| self.partitions.drop_part(part));
+        sealed
+    }
+
+    /// Puts a rewritten segment into the log, at the index of those that were taken out for it.
+    pub(super) fn put_segment(&mut self, index: usize, mut new: SealedSegment) {
+        for part in 0..new.parts.len() {
+            let at = self.partitions.ensure_at(new.parts[part].partition);
+            self.partitions.add_bytes(at, new.parts[part].bytes);
+
+            // A log start may lie inside a batch. Those expired bytes must not cause one rewrite
+            // after another.
+            let is_all_expired = new.count_expired(&mut self.partitions.list[at as usize]);
+            if !is_all_expired {
+                new.stuck_bytes += new.parts[part].expired_bytes;
+            }
+        }
+
+        // The tail cache still has the removed records.
+        self.writer
+            .evict(self.io.memory, self.partitions, |_, oldest| oldest.first_lsn < new.end_lsn);
+        self.segments.insert_sealed(index, new);
+    }
+}

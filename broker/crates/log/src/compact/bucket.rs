@@ -1,0 +1,50 @@
+//! Keeps compaction from getting ahead of the uploads to the bucket.
+
+use std::sync::Arc;
+
+use corelog_protocol::ids::Offset;
+
+use crate::format::tier::TierImage;
+use crate::format::transactions::StoredRange;
+use crate::state::partitions::Partition;
+
+/// The tombstones and aborted ranges that the cleaner must leave for the bucket.
+///
+/// The bucket keeps records that the cleaner removes later. So it must also get the tombstones that delete them, and the
+/// ranges that abort them. Both simply stay a little longer.
+#[derive(Debug)]
+pub struct BucketNeeds {
+    /// The bucket's contents, as the next lane checkpoint will list them. `None`: the lane has
+    /// never had a bucket.
+    pub image: Option<Arc<TierImage>>,
+    /// Further uploads are to be expected.
+    pub may_write: bool,
+    /// An upload has read batches that `image` does not list yet. While this holds, no purge may
+    /// end.
+    pub is_uploading: bool,
+}
+
+impl BucketNeeds {
+    /// Whether the bucket has records of this transaction, and not yet its marker. A catalog gets the range with the marker.
+    pub fn needs_range(&self, range: &StoredRange) -> bool {
+        let end =
+            self.image.as_ref().map_or(Offset(0), |image| image.partition(range.partition).end);
+        range.first < end && end <= range.last
+    }
+
+    /// Whether the tombstones of a partition below this offset must stay.
+    pub fn needs_tombstones(&self, partition: &Partition, end: Offset) -> bool {
+        let Some(image) = &self.image else { return false };
+        let listed = image.partition(partition.id);
+
+        // The history is never compacted, so it may have any older value.
+        if listed.history_end > partition.log_start {
+            return true;
+        }
+
+        // A restore from a backup that has a value, but not its tombstone, would bring the key back
+        // (I30).
+        let is_backed_up = listed.end.max(partition.log_start) >= end && image.renewal.is_none();
+        self.may_write && (self.is_uploading || !is_backed_up)
+    }
+}

@@ -1,0 +1,88 @@
+//! The bytes of a running log that a copy may take: those that will not change any more.
+
+use std::ops::Range;
+
+use corelog_base::io::disk::FileId;
+use corelog_protocol::ids::Epoch;
+
+use crate::format::manifest::Manifest;
+use crate::state::replica::ReplicaState;
+use crate::state::tail::Tail;
+use crate::step::{Lifecycle, LogConfig};
+use crate::store::manifest::ManifestFile;
+use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment};
+use crate::store::segments::Segments;
+use crate::write::writer::Writer;
+
+/// The log that is copied. The copy changes no part of it.
+pub struct Original<'a> {
+    pub lifecycle: &'a Lifecycle,
+    pub segments: &'a Segments,
+    pub writer: &'a Writer,
+    pub manifest: &'a ManifestFile,
+    pub tail: &'a Tail,
+    pub replica: &'a ReplicaState,
+}
+
+/// A segment of the log, as far as it will not change any more.
+#[derive(Clone, Debug)]
+pub struct Source {
+    pub sequence: u64,
+    pub nonce: u64,
+    pub file: FileId,
+    pub file_bytes: u64,
+    /// End of the bytes that can be copied now.
+    pub end: u64,
+    /// The bytes between the commits and the footer, which are skipped.
+    unused: Range<u64>,
+}
+
+impl Source {
+    /// The next bytes to copy from this position on.
+    pub fn next_part(&self, position: u64) -> Range<u64> {
+        if position < self.unused.start {
+            position..self.unused.start
+        } else {
+            position.max(self.unused.end)..self.end
+        }
+    }
+}
+
+impl Original<'_> {
+    /// The segments by sequence. `is_final`: the log writes nothing more.
+    pub fn sources(&self, is_final: bool) -> Vec<Source> {
+        let mut sources = Vec::new();
+        for sealed in self.segments.sealed().iter().filter(|sealed| !sealed.is_unused) {
+            let (end, unused) = match sealed.index_location {
+                IndexLocation::Footer(trailer) => {
+                    (sealed.file_bytes, sealed.commits_end..trailer.image_position)
+                }
+                // The segment's last commits or its footer may be in flight.
+                _ if !is_final && self.writer.is_in_flight(sealed.file) => (0, 0..0),
+                IndexLocation::Memory if !is_final => (sealed.commits_end, 0..0),
+                // Recovery walks such a segment, and needs the traces of damaged commits behind the last one.
+                _ => (sealed.file_bytes, 0..0),
+            };
+            let SealedSegment { sequence, nonce, file, file_bytes, .. } = *sealed;
+            sources.push(Source { sequence, nonce, file, file_bytes, end, unused });
+        }
+
+        if let Some(active) = self.segments.active() {
+            let ActiveSegment { sequence, nonce, file, file_bytes, .. } = *active;
+            let end = active.durable_position;
+            sources.push(Source { sequence, nonce, file, file_bytes, end, unused: 0..0 });
+        }
+
+        sources.sort_by_key(|source| source.sequence);
+        sources
+    }
+
+    /// The manifest for the complete copy.
+    pub fn final_manifest(&self, config: &LogConfig) -> Manifest {
+        let mut manifest =
+            self.manifest.next_content(config, self.segments, self.tail, self.replica);
+        // Without a promise in the manifest, the missing vote is not reported as a loss.
+        manifest.promised = Epoch(0);
+        manifest
+    }
+}

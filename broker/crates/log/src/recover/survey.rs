@@ -1,0 +1,163 @@
+//! Second part of recovery: finds all readable commits, and decides where the log ends. This
+//! changes no state of the lane, since only later commits tell whether an earlier one counts.
+
+use corelog_protocol::ids::Lsn;
+
+use super::decide::{Found, HeaderBounds, RecoveryDecision, decide, void_from};
+use super::decide_replica::decide_replica;
+use super::walk::WalkedCommit;
+use super::{FoundSegment, Recovery, RecoveryContext, Step, Survey};
+use crate::format::COMMITS_START;
+use crate::format::footer::SegmentIndex;
+use crate::step::LogFailure;
+
+impl Recovery {
+    /// All headers and footers are read. Finds out which segments are void, and walks those without a footer.
+    pub(super) fn begin_walks(&mut self, cx: &mut RecoveryContext<'_, '_>) {
+        self.find_missing_files();
+
+        // The log begins with the last segment that begins from a snapshot. All segments are void if this start does.
+        let is_first =
+            |segment: &FoundSegment| segment.header.is_some_and(|header| header.is_from_snapshot);
+        let voided = match self.snapshot {
+            Some(_) => self.segments.len(),
+            None => self.segments.iter().rposition(is_first).unwrap_or(0),
+        };
+        self.voided = self.segments.drain(..voided).collect();
+
+        // A crash may have come between a rewrite and the removal of the files that it replaces.
+        let mut replaced = None;
+        self.voided.extend(self.segments.extract_if(.., |segment| {
+            let is_replaced = Some(segment.sequence) <= replaced;
+            replaced = replaced.max(segment.header.and_then(|header| header.replaces_through));
+            is_replaced
+        }));
+
+        let resume_at = self.resume.map(|resume| resume.at);
+        if cx.common.config.replicated {
+            // A truncation to LSN 0 begins a new log, too.
+            let void_from = void_from(&self.header_bounds(), resume_at);
+            let voided = void_from.partition_point(|lsn| *lsn == Lsn(0));
+            self.voided.extend(self.segments.drain(..voided));
+        }
+
+        let bounds = self.header_bounds();
+        self.survey.superseded_from = void_from(&bounds, None);
+        self.survey.void_from = void_from(&bounds, resume_at);
+        self.walk_next(cx, 0);
+    }
+
+    fn header_bounds(&self) -> Vec<HeaderBounds> {
+        let mut bounds: Vec<_> = self.segments.iter().map(FoundSegment::header_bounds).collect();
+        if let Some(at) = self.attested_segment() {
+            bounds[at].durable_end = bounds[at].durable_end.max(self.manifest.durable_end);
+        }
+        bounds
+    }
+
+    /// Walks the next segment without a footer. Behind the last one, decides which entries survive.
+    fn walk_next(&mut self, cx: &mut RecoveryContext<'_, '_>, from: usize) {
+        for at in from..self.segments.len() {
+            if self.is_behind_lost_file(cx, at) {
+                self.segments[at].index = None;
+                continue;
+            }
+            let expected = self.survey.commits.last().map(|found| found.commit.end_lsn);
+            let void_from = self.survey.void_from[at];
+            let segment = &mut self.segments[at];
+            // The first LSN that a segment declares void is its own first LSN.
+            segment.expected = segment.header_bounds().supersedes.or(expected);
+            // A footer is ignored if a later segment declares some of its entries void.
+            segment.index = segment.index.take().filter(|index| index.end_lsn <= void_from.0);
+            if let Some(index) = &segment.index {
+                self.survey.commits.push(Found { segment: at, commit: whole(index) });
+                self.survey.has_unreadable_tail = false;
+                continue;
+            }
+
+            cx.common.counters.recoveries_scanned_segments += 1;
+            self.report.segments_scanned += 1;
+            self.walker = Some(segment.walker(&cx.common.config, false));
+            return self.order_step(cx, Step::Walk(at));
+        }
+        self.decide(cx);
+    }
+
+    /// The first walk of a segment has reached its end.
+    pub(super) fn on_surveyed(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
+        let walker = self.walker.take();
+        let has_unreadable_tail =
+            walker.is_some_and(|walker| walker.has_unreadable_tail()) || self.is_end_unreadable(at);
+        self.segments[at].has_unreadable_tail = has_unreadable_tail;
+
+        // A segment that was never used says nothing about the end of the log.
+        let survey = &mut self.survey;
+        let has_commits = survey.commits.last().is_some_and(|found| found.segment == at);
+        if has_commits || has_unreadable_tail {
+            // If a later segment says where this one ends, a damaged end does not matter.
+            survey.has_unreadable_tail =
+                has_unreadable_tail && survey.superseded_from[at] == Lsn(u64::MAX);
+        }
+        self.walk_next(cx, at + 1);
+    }
+
+    /// Decides which entries survive, and begins to replay them.
+    fn decide(&mut self, cx: &mut RecoveryContext<'_, '_>) {
+        let is_replicated = cx.common.config.replicated;
+        if !is_replicated && self.may_have_lost_acked(&cx.common.config) {
+            return cx.common.fail(LogFailure::Recovery);
+        }
+        let bounds = self.header_bounds();
+        self.decision = match is_replicated {
+            true => self.decide_replica(&bounds),
+            false => decide(&bounds, &self.survey.commits),
+        };
+        self.decide_loss(is_replicated);
+
+        // Truncated commits count too: a lane with one copy must not use their epoch again.
+        let epochs = self.survey.commits.iter().map(|found| found.commit.epoch_last);
+        self.epoch_seen = self.epoch_seen.max(epochs.max().unwrap_or(0));
+
+        let RecoveryDecision { commits_truncated, entries_corrupt, next_lsn, .. } = self.decision;
+        cx.common.counters.commits_truncated += commits_truncated;
+        cx.common.counters.torn_tails += u64::from(commits_truncated > 0);
+        cx.common.counters.corrupt_entries += entries_corrupt;
+        self.report.commits_truncated = commits_truncated;
+        self.report.entries_corrupt = entries_corrupt;
+        self.report.next_lsn = next_lsn;
+        self.survey.commits = Vec::new();
+        self.replay_next(cx, 0);
+    }
+
+    /// Decides where a replica's log ends. If the log is not readable up to where it should continue, it will not
+    /// continue there, and must report all unreadable entries.
+    fn decide_replica(&self, bounds: &[HeaderBounds]) -> RecoveryDecision {
+        let Survey { commits, void_from, superseded_from, has_unreadable_tail } = &self.survey;
+        let mut decision = decide_replica(bounds, void_from, commits, *has_unreadable_tail);
+        if self.resume.is_some_and(|resume| decision.next_lsn < resume.at) {
+            let all = decide_replica(bounds, superseded_from, commits, *has_unreadable_tail);
+            decision.unreadable_end = all.unreadable_end;
+        }
+        decision
+    }
+}
+
+/// Describes a segment with a footer as a single intact commit.
+fn whole(index: &SegmentIndex) -> WalkedCommit {
+    WalkedCommit {
+        position: COMMITS_START,
+        number: 0,
+        end_position: index.commits_end,
+        first_lsn: Lsn(index.first_lsn),
+        end_lsn: Lsn(index.end_lsn),
+        whole_end: Lsn(index.end_lsn),
+        durable_end: Lsn(index.end_lsn),
+        epoch_first: index.epoch_last,
+        epoch_last: index.epoch_last,
+        lost: 0,
+        damaged: 0,
+        has_checkpoint: true,
+        bound: true,
+        header: None,
+    }
+}

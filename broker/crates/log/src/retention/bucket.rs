@@ -1,0 +1,96 @@
+//! Retention below the local starts. The [`Retainer`] sees only segments, so the leader also
+//! searches the catalogs, from time to time. Both only ask for log starts, and each counts its own
+//! bytes, so no byte counts twice.
+
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::time::{Monotonic, Now};
+use corelog_history::{Expiring, Job, find_log_starts};
+use corelog_protocol::ids::{LaneId, Offset, PartitionId};
+
+use super::Retainer;
+use crate::read::BucketReads;
+use crate::state::clock::corrected_time_max;
+use crate::state::partitions::{Partition, Partitions};
+use crate::state::tail::Tail;
+use crate::step::LogConfig;
+
+type FoundStarts = Result<Vec<(PartitionId, Offset)>, BucketError>;
+
+#[derive(Debug, Default)]
+pub struct BucketExpiry {
+    search: Option<Job<FoundStarts>>,
+    due_at: Monotonic,
+}
+
+impl BucketExpiry {
+    /// Begins a search of the catalogs, if it is time. Only for a leader.
+    pub fn begin_if_due(
+        &mut self,
+        config: &LogConfig,
+        now: Now,
+        tail: &mut Tail,
+        partitions: &Partitions,
+        bucket_reads: &mut BucketReads,
+    ) {
+        let Some(access) = &config.bucket else { return };
+        if self.search.is_some() || now.monotonic < self.due_at {
+            return;
+        }
+        self.due_at = now.monotonic + access.upkeep_every;
+
+        // After a jump of the clock, ages are right only once the jump is recorded. So the lane's
+        // time counts.
+        let time = tail.read_clock(now);
+        let partitions: Vec<Expiring> = partitions.list.iter().filter_map(expiring).collect();
+        if partitions.is_empty() {
+            return;
+        }
+        let Some(index) = bucket_reads.index(config, tail, now.monotonic) else { return };
+
+        let steps = tail.upkeep.clock_steps.clone();
+        self.search = Some(Job::new(async move {
+            let is_older = |lsns, append_time, age_ms| {
+                corrected_time_max(&steps, lsns, append_time, time)
+                    < time.saturating_sub_unsigned(age_ms)
+            };
+            let starts = find_log_starts(&index, &partitions, &is_older).await?;
+            Ok(partitions.iter().map(|expiring| expiring.partition).zip(starts).collect())
+        }));
+    }
+
+    /// Continues the search. At its end, asks for the log starts that it has found.
+    pub fn advance(&mut self, lane: LaneId, partitions: &Partitions, retention: &mut Retainer) {
+        let Some(result) = self.search.as_mut().and_then(Job::poll) else { return };
+        self.search = None;
+
+        match result {
+            Ok(starts) => {
+                for (id, start) in starts {
+                    if let Some(partition) = partitions.get(id) {
+                        retention.request(partition, start);
+                    }
+                }
+            }
+            Err(error) => {
+                tracing::warn!(lane = lane.0, "retention in the bucket is postponed: {error}")
+            }
+        }
+    }
+
+    /// Cancels a search, which has used the former retention of a partition. A longer one must hold at once.
+    pub fn on_retention_changed(&mut self) {
+        if self.search.is_some() {
+            *self = Self::default();
+        }
+    }
+}
+
+/// `None` if the partition has no retention, or no live records below its local start.
+fn expiring(partition: &Partition) -> Option<Expiring> {
+    let retention = partition.retention.filter(|_| partition.has_evicted())?;
+
+    let log_start = partition.log_start;
+    let age_ms = retention.age_ms;
+    let bytes = retention.bytes;
+    age_ms.or(bytes).map(|_| Expiring { partition: partition.id, log_start, age_ms, bytes })
+}

@@ -1,0 +1,199 @@
+//! This replica's role in its lane, and which of its entries are committed. The crate `replica`
+//! decides both, and this module only records them.
+//!
+//! A lane with one copy leads from its epoch start on, and all its durable entries are committed.
+
+use std::collections::VecDeque;
+
+use corelog_base::invariant;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, Position};
+
+use super::partitions::Partitions;
+use super::tail::Tail;
+use crate::step::LogConfig;
+
+/// Stands for a number of new bytes that satisfies every waiting fetch.
+pub const WAKES_ALL: u32 = u32::MAX;
+
+/// A batch of `bytes` that waits for its commit. Then the high watermark of the partition with index `at` advances to `next`.
+#[derive(Clone, Copy, Debug)]
+pub struct Uncommitted {
+    pub lsn: Lsn,
+    pub at: u32,
+    pub next: Offset,
+    pub bytes: u32,
+}
+
+#[derive(Debug, Default)]
+pub struct ReplicaState {
+    /// This log has appended the epoch start of its epoch itself. In a replicated lane: this replica leads, and takes
+    /// appends.
+    is_leading: bool,
+    /// The leader's log must not grow now, for example during a leadership transfer.
+    are_own_appends_held: bool,
+    /// A follower's disk is full, so the leader evicts early.
+    is_follower_full: bool,
+    /// Highest epoch in which this log may hold entries. Entries of a later epoch are refused.
+    accepted: Epoch,
+    /// Entries below this position may have been acknowledged by this replica. They cannot be read, and the leader has
+    /// not replaced them yet. The header of each new segment repeats the position.
+    unreplaced: Option<Position>,
+    /// Every entry below this LSN is durable on a quorum. May be above this log's durable end.
+    committed: Lsn,
+    /// End of the log when recovery was done. Entries below it may still be uncommitted, and then be truncated.
+    recovered_end: Lsn,
+    /// LSN of a committed lane checkpoint that this follower had no room to copy.
+    adopted_end: Lsn,
+    /// High watermarks that take effect when their entry is committed, in the order of LSNs.
+    uncommitted: VecDeque<Uncommitted>,
+    /// Partitions with newly committed entries, and the bytes of those entries: wakes consumers that wait at this
+    /// follower. `None` until one has waited.
+    newly_committed: Option<Vec<(PartitionId, u32)>>,
+}
+
+impl ReplicaState {
+    /// Sets the epoch and the bound that the header of the next segment records.
+    pub fn set_accepted(&mut self, accepted: Epoch, unreplaced: Option<Position>) {
+        self.accepted = accepted;
+        self.unreplaced = unreplaced;
+    }
+
+    /// A replicated log has recovered its entries up to `end`.
+    pub fn on_recovered(&mut self, partitions: &mut Partitions, end: Lsn) {
+        self.recovered_end = end;
+
+        // The disk does not say which entries were committed. So all records stay hidden until the
+        // last one is (I3).
+        let lsn = Lsn(end.0.saturating_sub(1));
+        for (at, partition) in (0..).zip(&mut partitions.list) {
+            let next = partition.next_offset;
+            partition.committed_end = partition.log_start.max(partition.local_start);
+            if next > partition.log_start {
+                self.uncommitted.push_back(Uncommitted { lsn, at, next, bytes: WAKES_ALL });
+            }
+        }
+    }
+
+    pub fn accepted(&self) -> Epoch {
+        self.accepted
+    }
+
+    pub fn unreplaced(&self) -> Option<Position> {
+        self.unreplaced
+    }
+
+    /// Raises the accepted epoch. That ends a leadership in an older one.
+    pub fn accept(&mut self, epoch: Epoch) {
+        if epoch > self.accepted {
+            self.accepted = epoch;
+            self.step_down();
+        }
+    }
+
+    pub fn become_leader(&mut self) {
+        self.is_leading = true;
+    }
+
+    pub fn step_down(&mut self) {
+        self.is_leading = false;
+    }
+
+    pub fn is_leading(&self) -> bool {
+        self.is_leading
+    }
+
+    pub fn hold_own_appends(&mut self, are_held: bool) {
+        self.are_own_appends_held = are_held;
+    }
+
+    /// Whether the log may append log starts and lane checkpoints at a tick.
+    pub fn may_decide(&self) -> bool {
+        self.is_leading && !self.are_own_appends_held
+    }
+
+    pub fn set_follower_full(&mut self, is_full: bool) {
+        self.is_follower_full = is_full;
+    }
+
+    pub fn is_follower_full(&self) -> bool {
+        self.is_follower_full
+    }
+
+    pub fn on_batch_appended(&mut self, batch: Uncommitted) {
+        invariant!(self.uncommitted.back().is_none_or(|last| last.lsn <= batch.lsn));
+        self.uncommitted.push_back(batch);
+    }
+
+    pub fn uncommitted_count(&self) -> usize {
+        self.uncommitted.len()
+    }
+
+    /// Lost entries count as replaced once the log is durable up to their bound.
+    pub fn on_durable(&mut self, durable_end: Lsn) {
+        self.unreplaced.take_if(|bound| bound.end <= durable_end);
+    }
+
+    pub fn on_committed(&mut self, end: Lsn) {
+        self.committed = self.committed.max(end);
+    }
+
+    /// Every entry below this LSN is committed, and durable here.
+    pub fn committed_end(&self, config: &LogConfig, tail: &Tail) -> Lsn {
+        if !config.replicated || is_planted(Bug::UncommittedServed) {
+            return tail.durable_end;
+        }
+        self.committed.min(tail.durable_end)
+    }
+
+    /// As [`Self::committed_end`], but `None` while a recovered entry is uncommitted. Recovery has
+    /// applied the log starts of all entries, so nothing may be cleaned until then.
+    pub fn certain_end(&self, config: &LogConfig, tail: &Tail) -> Option<Lsn> {
+        Some(self.committed_end(config, tail)).filter(|end| *end >= self.recovered_end)
+    }
+
+    /// Whether the decisions in the latest lane checkpoint are final.
+    pub fn is_checkpoint_committed(&self, config: &LogConfig, tail: &Tail) -> bool {
+        self.certain_end(config, tail).is_some_and(|end| end >= Lsn(tail.upkeep.checkpoint_end))
+    }
+
+    /// Entries below this LSN may become gaps. 0 while the latest lane checkpoint is not committed.
+    pub fn cleanable_end(&self, config: &LogConfig, tail: &Tail) -> Lsn {
+        if !self.is_checkpoint_committed(config, tail) {
+            return Lsn(0);
+        }
+        tail.upkeep.cleanable_end().max(self.adopted_end)
+    }
+
+    pub fn adopt_cleanable_end(&mut self, end: Lsn) {
+        self.adopted_end = self.adopted_end.max(end);
+    }
+
+    /// Makes the batches below `end` visible to consumers.
+    pub fn advance_high_watermarks(&mut self, partitions: &mut Partitions, end: Lsn) {
+        while let Some(batch) = self.uncommitted.pop_front_if(|batch| batch.lsn < end) {
+            let partition = &mut partitions.list[batch.at as usize];
+            partition.committed_end = partition.committed_end.max(batch.next);
+            self.note_newly_committed(partition.id, batch.bytes);
+        }
+    }
+
+    pub fn watch_commits(&mut self) {
+        self.newly_committed.get_or_insert_default();
+    }
+
+    pub(super) fn note_newly_committed(&mut self, partition: PartitionId, bytes: u32) {
+        // A leader learns of new records from its own acknowledgments.
+        let Some(list) = self.newly_committed.as_mut().filter(|_| !self.is_leading) else {
+            return;
+        };
+        match list.last_mut().filter(|(last, _)| *last == partition) {
+            Some((_, sum)) => *sum = sum.saturating_add(bytes),
+            None => list.push((partition, bytes)),
+        }
+    }
+
+    pub fn take_newly_committed(&mut self) -> Vec<(PartitionId, u32)> {
+        self.newly_committed.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+}

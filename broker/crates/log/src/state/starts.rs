@@ -1,0 +1,142 @@
+//! Log starts and local starts on their way from an entry into the partitions.
+//!
+//! A new start is *announced* when its entry is appended, and takes effect when that entry is
+//! committed. Until then a new leader may truncate the entry, so the cleaner must not act on it.
+
+use std::collections::VecDeque;
+
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+
+use super::partitions::{Partition, Partitions};
+use super::replica::{ReplicaState, WAKES_ALL};
+use super::tail::Tail;
+use crate::format::log_start;
+use crate::step::{Common, LogEvent};
+
+pub type LogStarts = Vec<(PartitionId, Offset)>;
+
+/// The announced starts that wait for their commit.
+#[derive(Debug, Default)]
+pub struct PendingStarts {
+    /// Each list with the LSN of its entry, oldest first.
+    log_starts: VecDeque<(Lsn, LogStarts)>,
+    /// LSN of the latest lane checkpoint that has moved a local start.
+    local_starts_lsn: Option<Lsn>,
+}
+
+impl PendingStarts {
+    /// An entry with these log starts was appended, or copied from the leader.
+    pub fn announce_log_starts(
+        &mut self,
+        partitions: &mut Partitions,
+        lsn: Lsn,
+        starts: LogStarts,
+    ) {
+        for (partition, start) in &starts {
+            let partition = partitions.ensure(*partition);
+            partition.log_start_announced = partition.log_start_announced.max(*start);
+            partition.next_offset = partition.next_offset.max(*start);
+        }
+        if !starts.is_empty() {
+            self.log_starts.push_back((lsn, starts));
+        }
+    }
+
+    pub fn has_log_starts(&self) -> bool {
+        !self.log_starts.is_empty()
+    }
+
+    /// Applies the log starts of the entries below `end`. Returns whether there were any.
+    #[inline]
+    pub fn commit_log_starts(
+        &mut self,
+        common: &mut Common,
+        partitions: &mut Partitions,
+        replica: &mut ReplicaState,
+        end: Lsn,
+    ) -> bool {
+        let mut has_moved = false;
+        while let Some((_, starts)) = self.log_starts.pop_front_if(|(lsn, _)| *lsn < end) {
+            for (id, start) in starts {
+                let partition = partitions.ensure(id);
+                partition.log_start = partition.log_start.max(start);
+                partition.committed_end = partition.committed_end.max(start);
+                common.counters.log_starts_moved += 1;
+                // A waiting consumer may be out of range now.
+                replica.note_newly_committed(id, WAKES_ALL);
+            }
+            common.events.push_back(LogEvent::LogStartMoved);
+            has_moved = true;
+        }
+        has_moved
+    }
+
+    /// Takes over the local starts of the latest lane checkpoint. Reads obey them at once, since its root is stored.
+    /// The cleaner waits until the entry at `lsn` is committed.
+    pub fn announce_local_starts(&mut self, partitions: &mut Partitions, tail: &Tail, lsn: Lsn) {
+        let Some(image) = &tail.upkeep.tier else { return };
+
+        for (id, listed) in &image.partitions {
+            let Some(at) = partitions.find(*id) else { continue };
+            let partition = &mut partitions.list[at as usize];
+            if listed.local_start > partition.local_start_announced {
+                partition.local_start_announced = listed.local_start;
+                // A follower may have got gaps in place of all these batches.
+                partition.next_offset = partition.next_offset.max(listed.local_start);
+                self.local_starts_lsn = Some(lsn);
+            }
+        }
+    }
+
+    /// Applies the local starts of a recovered log. Like its log starts, they free nothing until all is committed.
+    pub fn on_recovered(&mut self, partitions: &mut Partitions, tail: &Tail) {
+        self.announce_local_starts(partitions, tail, Lsn(0));
+        self.commit_local_starts(partitions, Lsn(u64::MAX));
+    }
+
+    /// All entries below `end` are committed. Returns whether local starts have moved.
+    #[inline]
+    pub fn commit_local_starts(&mut self, partitions: &mut Partitions, end: Lsn) -> bool {
+        if self.local_starts_lsn.take_if(|lsn| *lsn < end).is_none() {
+            return false;
+        }
+        for partition in &mut partitions.list {
+            partition.local_start = partition.local_start.max(partition.local_start_announced);
+            partition.committed_end = partition.committed_end.max(partition.local_start_announced);
+        }
+        true
+    }
+}
+
+/// Encodes a leader's committed starts, for a follower whose disk is too full to copy their
+/// entries.
+pub fn encode_committed(partitions: &Partitions, has_bucket: bool) -> Vec<u8> {
+    let encode = |start_of: fn(&Partition) -> Offset| {
+        let starts = partitions.existing().map(|partition| (partition.id, start_of(partition)));
+        log_start::encode(starts.filter(|(_, start)| start.0 > 0))
+    };
+
+    let mut body = encode(|partition| partition.log_start);
+    if has_bucket {
+        body.extend(encode(|partition| partition.local_start));
+    }
+    body
+}
+
+/// Applies the result of [`encode_committed`] on the follower.
+pub fn adopt_committed(partitions: &mut Partitions, body: &[u8]) {
+    let mut adopt = |body, start_of: fn(&mut Partition) -> &mut Offset| {
+        for (id, start) in log_start::decode(body).into_iter().flatten() {
+            let Some(at) = partitions.find(id) else { continue };
+            let partition = &mut partitions.list[at as usize];
+            // The follower may be so far behind that the leader's start lies beyond its records.
+            let start = start.min(partition.committed_end);
+            let own = start_of(partition);
+            *own = start.max(*own);
+        }
+    };
+
+    let (log_starts, local_starts) = log_start::split_first(body);
+    adopt(log_starts, |partition| &mut partition.log_start);
+    adopt(local_starts, |partition| &mut partition.local_start);
+}

@@ -1,0 +1,55 @@
+//! The fields by which the log recognizes a batch that its producer sends again. `state/producers`
+//! has the rules.
+
+use corelog_protocol::batch::BatchHeader;
+use corelog_protocol::ids::{PartitionId, ProducerId};
+
+/// Stands for the checksum of a batch whose retry may have other bytes. It matches every checksum.
+const ANY_CRC: u32 = 0;
+
+/// Producer information from a batch header, and the fields that identify the batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProducerInfo {
+    pub partition: PartitionId,
+    pub producer: ProducerId,
+    pub epoch: u16,
+    /// Sequence of the first record.
+    pub sequence: u32,
+    /// Number of records that the producer sent. Compaction does not change it.
+    pub record_count: u32,
+    /// Checksum of the whole batch. Tells a retry from a different batch with the same sequence, unless
+    /// [`Self::without_crc`] has erased it.
+    pub crc: u32,
+}
+
+impl ProducerInfo {
+    /// Reads a batch header and its checksum. `None` if the batch names no producer, or is a marker.
+    pub fn of(partition: PartitionId, header: &BatchHeader, crc: u32) -> Option<Self> {
+        (header.producer_id != ProducerId::NONE && !header.flags.is_control()).then_some(Self {
+            partition,
+            producer: header.producer_id,
+            epoch: header.producer_epoch,
+            sequence: header.base_sequence,
+            record_count: header.offsets,
+            // The leader has sealed such a batch again, so the producer's checksum is lost.
+            crc: if header.flags.has_append_time() { ANY_CRC } else { crc },
+        })
+    }
+
+    /// Returns the same batch, to be recognized by its sequence and record count alone.
+    #[must_use]
+    pub fn without_crc(self) -> Self {
+        Self { crc: ANY_CRC, ..self }
+    }
+
+    /// Reads the beginning of a stored batch. `None` if it names no producer.
+    pub fn read(partition: PartitionId, batch: &[u8]) -> Option<Self> {
+        let crc = u32::from_be_bytes(*batch.first_chunk()?);
+        Self::of(partition, &BatchHeader::decode(batch).ok()?, crc)
+    }
+
+    /// Whether this batch may have the bytes of one with that checksum.
+    pub(crate) fn matches_crc(&self, crc: u32) -> bool {
+        self.crc == crc || self.crc == ANY_CRC || crc == ANY_CRC
+    }
+}

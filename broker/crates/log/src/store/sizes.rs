@@ -1,0 +1,91 @@
+//! How large a segment must be. Pure arithmetic.
+
+use corelog_base::limits::SEGMENT_BYTES_FIRST;
+use corelog_protocol::entry::entry_bytes;
+
+use super::reserve::ReserveAccess;
+use crate::format::commit_header::COMMIT_HEADER_BYTES;
+use crate::format::{COMMITS_START, blocks, checkpoint, footer};
+use crate::state::partitions::Partitions;
+use crate::state::producers::Producers;
+use crate::state::tail::Tail;
+use crate::step::LogConfig;
+
+/// Bytes for some epoch starts and log starts, each in a commit of its own. On a full disk, each start takes a segment
+/// of this size until some data expires.
+const OWN_BYTES: usize = 16 << 10;
+
+/// Sizes of segments. They depend on what the log has to write by itself: a checkpoint of all partitions, producers and
+/// epochs, some log starts, and a footer.
+pub struct SegmentSizes<'a> {
+    pub config: &'a LogConfig,
+    partitions: usize,
+    producers: usize,
+    epochs: usize,
+    upkeep_bytes: usize,
+}
+
+impl<'a> SegmentSizes<'a> {
+    pub fn new(
+        config: &'a LogConfig,
+        partitions: &Partitions,
+        producers: &Producers,
+        tail: &Tail,
+    ) -> Self {
+        let owner_bytes = producers.owner_bytes();
+        let (partitions, producers) = (partitions.live_count(), producers.len());
+        Self {
+            config,
+            partitions,
+            producers,
+            epochs: tail.epochs.len(),
+            upkeep_bytes: tail.upkeep.list_bytes() + tail.transactions.image_bytes() + owner_bytes,
+        }
+    }
+
+    /// Smallest size of a regular segment: for the largest regular body, and the log's own entries.
+    pub fn min(&self) -> u64 {
+        let body = entry_bytes(self.config.regular_body_bytes());
+        self.with_entry(body).max(self.config.next_segment_bytes(None))
+    }
+
+    /// Size of a segment in reserved disk space, for one entry of `bytes` and the log's own entries.
+    pub fn reserved(&self, bytes: usize) -> u64 {
+        let own = self.with_entry(OWN_BYTES).min(self.min());
+        own.max(self.with_entry(bytes))
+    }
+
+    /// Upper bound of a checkpoint's body, with room for some more partitions and epochs.
+    pub fn checkpoint_bytes(&self) -> usize {
+        checkpoint::bytes_bound(self.partitions + 16, self.producers, self.epochs + 16)
+            + self.upkeep_bytes
+    }
+
+    /// Size of a segment for one entry of `bytes` and the log's own entries.
+    pub fn with_entry(&self, bytes: usize) -> u64 {
+        let (epochs, checkpoint) = (self.epochs + 16, self.checkpoint_bytes());
+        // The checkpoint may share its commit or fill one. An epoch start follows it.
+        let first = COMMIT_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
+        let log_start = COMMIT_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);
+        let footer = footer::bytes_bound(3, 6, self.partitions as u64 + 16, epochs as u64);
+        COMMITS_START
+            + blocks(first as u64)
+            + blocks((COMMIT_HEADER_BYTES + bytes) as u64)
+            + 4 * blocks(log_start as u64)
+            + blocks(footer)
+    }
+
+    /// Bytes of state between two lane checkpoints on a full disk. With two such stretches per segment, a segment takes
+    /// about a sixteenth of the state's part of the reserve. Checkpoints at most double the writes.
+    pub fn state_bytes_per_checkpoint(&self) -> u64 {
+        let config = self.config;
+        let share = config.reserve_bytes - ReserveAccess::State.kept_free(config);
+        let bytes = (share / 32).clamp(32 << 10, SEGMENT_BYTES_FIRST as u64 / 2);
+        bytes.max(self.checkpoint_bytes() as u64)
+    }
+
+    /// Bytes of entries for which a segment of state should have room, with the lane checkpoints between them.
+    pub fn state_segment_bytes(&self) -> usize {
+        2 * (self.state_bytes_per_checkpoint() as usize + self.checkpoint_bytes())
+    }
+}

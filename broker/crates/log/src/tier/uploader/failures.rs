@@ -1,0 +1,80 @@
+//! Remembers failed uploads: for the health report, and for the pause before the next attempt.
+
+use std::fmt;
+
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::time::Nanos;
+use corelog_protocol::backoff::Backoff;
+use corelog_protocol::ids::{LaneId, Lsn};
+
+use crate::step::LogConfig;
+
+/// Longest pause after failed uploads, in ticks.
+const PAUSE_TICKS_MAX: u64 = 16;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum UploadFailure {
+    Bucket(BucketError),
+    /// The log cannot read the entry with this LSN.
+    Unreadable(Lsn),
+}
+
+impl fmt::Display for UploadFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bucket(error) => write!(f, "{error}"),
+            Self::Unreadable(lsn) => {
+                write!(f, "entry {} is unreadable on the broker's own disk: check that disk", lsn.0)
+            }
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Failures {
+    /// `None` after an upload has succeeded.
+    last: Option<UploadFailure>,
+    /// Uploads that were given up since the last success.
+    count: u32,
+    /// The highest entry that a scan could not read.
+    unreadable: Option<Lsn>,
+}
+
+impl Failures {
+    pub fn last(&self) -> Option<&UploadFailure> {
+        self.last.as_ref()
+    }
+
+    pub fn unreadable(&self) -> Option<Lsn> {
+        self.unreadable
+    }
+
+    pub fn on_failure(&mut self, lane: LaneId, error: UploadFailure) {
+        // An outage gets one line in the log, however many attempts it takes.
+        if self.last.is_none() {
+            tracing::warn!(
+                lane = lane.0,
+                "an upload to the bucket has failed, and is repeated: {error}"
+            );
+        }
+        if let UploadFailure::Unreadable(lsn) = error {
+            self.unreadable = self.unreadable.max(Some(lsn));
+        }
+        self.last = Some(error);
+    }
+
+    /// Returns the pause after an upload that was given up. It doubles each time.
+    pub fn next_pause(&mut self, config: &LogConfig) -> Nanos {
+        let backoff = Backoff { first: config.ticks(1), longest: config.ticks(PAUSE_TICKS_MAX) };
+        let pause = backoff.pause(self.count);
+        self.count += 1;
+        pause
+    }
+
+    pub fn on_success(&mut self, lane: LaneId) {
+        if self.last.take().is_some() {
+            tracing::info!(lane = lane.0, "uploads to the bucket work again");
+        }
+        self.count = 0;
+    }
+}

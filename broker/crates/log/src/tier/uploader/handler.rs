@@ -1,0 +1,339 @@
+//! Takes an upload from one [`Stage`] to the next. Each function for a stage returns the following
+//! one, or the same one if the upload has to wait.
+
+use std::sync::Arc;
+
+use corelog_base::io::memory::Piece;
+use corelog_base::io::random::Random;
+use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
+use corelog_history::point::LanePoint;
+use corelog_history::{Job, Permit, Upload};
+use corelog_protocol::ids::Lsn;
+
+use super::failures::UploadFailure;
+use super::point::CutProgress;
+use super::schedule::{RENEWAL_MS, Schedule, Task};
+use super::{Stage, Term, Turn, Uploader, Written};
+use crate::format::tier::{Backup, TierImage};
+use crate::read::Reads;
+use crate::retention::Retainer;
+use crate::step::{BucketAccess, Common, Io, LaneRead, Ticks};
+use crate::tier::rewind;
+use crate::tier::scan::{Goal, Haste, Scan, ScanState, Uploaded};
+use crate::tier::view::LogView;
+
+/// Ticks after which an upload gives way to a lane that has no more room for aborted ranges.
+const YIELD_TICKS: u64 = 10;
+
+/// Borrows the parts of the log that an upload may change. It appends nothing: the next tick takes
+/// its result into a lane checkpoint.
+pub struct UploadHandler<'a> {
+    pub uploader: &'a mut Uploader,
+    pub common: &'a mut Common,
+    pub reads: &'a mut Reads,
+    pub retention: &'a mut Retainer,
+    pub ticks: &'a mut Ticks,
+    pub log: LogView<'a>,
+}
+
+impl UploadHandler<'_> {
+    /// Drops all work of an earlier leadership or generation.
+    pub fn follow_term(&mut self) {
+        let term = self.present_term();
+        if self.uploader.term != term {
+            self.cancel_read();
+            *self.uploader = Uploader { term, ..Uploader::default() };
+        }
+    }
+
+    fn present_term(&self) -> Option<Term> {
+        let epoch = self.log.leadership(self.common)?;
+        let generation = self.common.config.bucket.as_ref()?.generation?;
+        // A starting broker may lack the latest metadata for a moment.
+        let is_outdated =
+            self.log.image().is_some_and(|image| generation < image.backup.generation);
+        (!is_outdated).then_some(Term { epoch, generation })
+    }
+
+    fn cancel_read(&mut self) {
+        if let Some(read) = self.uploader.read() {
+            self.reads.cancel(read);
+        }
+    }
+
+    /// Goes through the stages until one has to wait.
+    pub fn advance(&mut self, io: &mut Io<'_>) {
+        self.follow_term();
+        let Some(Term { generation, .. }) = self.uploader.term else { return };
+        let Some(access) = self.common.config.bucket.clone() else { return };
+
+        loop {
+            let stage = std::mem::take(&mut self.uploader.stage);
+            let before = std::mem::discriminant(&stage);
+            self.uploader.stage = match stage {
+                Stage::Idle => self.look_for_task(io.now, &access, generation),
+                Stage::Queued(mut job) => match (job.poll(), self.log.image()) {
+                    (Some(permit), Some(image)) => {
+                        self.begin_task(io.now, &access, generation, image, permit)
+                    }
+                    _ => Stage::Queued(job),
+                },
+                Stage::Scanning(scan, turn) => {
+                    self.advance_scan(io, &access, generation, scan, turn)
+                }
+                Stage::Writing(mut job, turn) => match job.poll() {
+                    None => Stage::Writing(job, turn),
+                    Some(Ok(written)) => self.on_written(written),
+                    Some(Err(error)) => self.fail(io.now.monotonic, UploadFailure::Bucket(error)),
+                },
+                Stage::Proposed(uploaded) => Stage::Proposed(uploaded),
+                Stage::Committing(lsn, point) => self.await_commit(io.now.monotonic, lsn, point),
+            };
+
+            if std::mem::discriminant(&self.uploader.stage) == before {
+                break;
+            }
+            if self.uploader.proposed().is_some() {
+                self.ticks.tick_before(io.now.monotonic);
+            }
+        }
+    }
+
+    fn look_for_task(&mut self, now: Now, access: &BucketAccess, generation: u64) -> Stage {
+        if now.monotonic < self.uploader.look_at {
+            return Stage::Idle;
+        }
+        self.uploader.look_at = now.monotonic + self.common.config.ticks(1);
+
+        let has_chain = self.log.image().is_some_and(|image| image.founder == access.founder);
+        if !has_chain {
+            return self.propose_chain(now.wall, access, generation);
+        }
+        match self.due_task(now, access, generation) {
+            Some(_) => Stage::Queued(Job::new(access.bucket.upload_turn())),
+            None => Stage::Idle,
+        }
+    }
+
+    fn due_task(&self, now: Now, access: &BucketAccess, generation: u64) -> Option<Task> {
+        let Self { uploader, common, log, .. } = self;
+        let image = log.image()?;
+        Schedule { uploader, common, log: *log, image, access, generation, now }.due_task()
+    }
+
+    /// Names the lane's folder in a bucket that is new to it. The name is committed before any
+    /// object has it, so no object lies in a folder that nothing sweeps.
+    fn propose_chain(&mut self, now: Wall, access: &BucketAccess, generation: u64) -> Stage {
+        // The records in a former bucket are lost, and an operator has given them up. The log
+        // starts must pass them first.
+        let mut has_evicted = false;
+        for partition in self.log.partitions.existing().filter(|partition| partition.has_evicted())
+        {
+            self.retention.request(partition, partition.local_start_announced);
+            has_evicted = true;
+        }
+        if has_evicted {
+            return Stage::Idle;
+        }
+
+        let backup = Backup { generation, renewed_at: now, ..Backup::default() };
+        let image = TierImage {
+            chain: self.common.new_nonce(),
+            founder: access.founder,
+            backup,
+            ..TierImage::default()
+        };
+        Stage::Proposed(Uploaded { image: Arc::new(image), point: None })
+    }
+
+    /// The shard has given this lane its turn.
+    fn begin_task(
+        &mut self,
+        now: Now,
+        access: &BucketAccess,
+        generation: u64,
+        image: &TierImage,
+        permit: Permit,
+    ) -> Stage {
+        // The wait may have been long, so the task is chosen again.
+        let Some(task) = self.due_task(now, access, generation) else { return Stage::Idle };
+        let excludes_cut = !matches!(task, Task::Cut | Task::Extend);
+        let turn = Turn { _permit: permit, began_at: now.monotonic, excludes_cut };
+
+        // The upload changes a copy of the image, so a failure has nothing to undo.
+        let starts = self.uploader.point.log_starts(self.log.partitions);
+        let mut image = image.clone();
+        image.partitions.retain(|id, listed| !starts.is_dead(*id, listed.end));
+
+        let folder = image.folder(self.common.config.lane);
+        let random = Random::new(self.common.new_nonce());
+        let upload = Upload::new(access.bucket.clone(), folder, image.number() + 1, random);
+
+        let (goal, end) = match task {
+            Task::Extend => (Goal::Extend, self.log.uploadable_end(&self.common.config)),
+            Task::Cut => self.uploader.point.begin_upload(),
+            Task::BeginRenewal(_) | Task::ContinueRenewal => {
+                // Asked first, since the new renewal marks the rewind as done.
+                let needs_rewind = rewind::is_due(&image, access);
+                if let Task::BeginRenewal(renewal) = task {
+                    image.renewal = Some(renewal);
+                    for listed in image.partitions.values_mut() {
+                        listed.is_in_renewal = false;
+                    }
+                }
+                if needs_rewind {
+                    return Stage::writing(rewind::run(upload, image, generation, starts), turn);
+                }
+                (Goal::Renew, image.uploaded_end)
+            }
+            // A repack reads only the bucket, so it needs no scan.
+            Task::Repack => {
+                let erasure = self.log.pending_erasure(self.common).map(|erasure| erasure.number);
+                let repack = self.uploader.repacks.begin(access, erasure, now.monotonic);
+                let job = Job::new(repack.run(upload, image, generation, starts));
+                return Stage::Writing(job, turn);
+            }
+        };
+        let suspect = self.uploader.failures.unreadable();
+        let scan = Scan::new(goal, image, upload, end, suspect, now.monotonic);
+        Stage::Scanning(Box::new(scan), turn)
+    }
+
+    fn advance_scan(
+        &mut self,
+        io: &mut Io<'_>,
+        access: &BucketAccess,
+        generation: u64,
+        mut scan: Box<Scan>,
+        turn: Turn,
+    ) -> Stage {
+        let now = io.now.monotonic;
+        let haste = if self.log.is_disk_full() {
+            Haste::DiskFull
+        } else if self.log.is_behind(&self.common.config, access) {
+            Haste::Behind
+        } else {
+            Haste::None
+        };
+
+        let cx = &mut self.log.reading(io, self.common);
+        match scan.advance(self.reads, cx, access, haste, self.uploader.point.has_cut()) {
+            Ok(ScanState::Running) => Stage::Scanning(scan, turn),
+            Ok(ScanState::Complete) => {
+                self.uploader.point.on_scanned(self.log.segments);
+                let starts = self.uploader.point.log_starts(self.log.partitions);
+                let lane = self.common.config.lane;
+                let transactions = &self.log.tail.transactions;
+                let rest = scan.finish(lane, generation, transactions, starts, io.now.wall);
+                Stage::writing(rest, turn)
+            }
+            // No other replica can repair the entry, but the old backup may still have it.
+            Ok(ScanState::Unreadable(_))
+                if scan.is_optional_renewal() && !self.common.config.replicated =>
+            {
+                self.abandon_renewal(now)
+            }
+            Ok(ScanState::Unreadable(lsn)) => self.fail(now, UploadFailure::Unreadable(lsn)),
+            Err(error) => self.fail(now, UploadFailure::Bucket(error)),
+        }
+    }
+
+    /// Takes the answer to [`Uploader::read`], and releases its pieces.
+    pub fn on_read(&mut self, io: &mut Io<'_>, answer: LaneRead, pieces: Vec<Piece>) {
+        let (Stage::Scanning(scan, _), Some(access)) =
+            (&mut self.uploader.stage, self.common.config.bucket.clone())
+        else {
+            unreachable!("only a scan reads, and a log never loses its bucket");
+        };
+        let cx = &mut self.log.reading(io, self.common);
+        scan.on_read(cx, &access, answer, pieces, self.uploader.point.has_cut());
+    }
+
+    /// Keeps the old backup for another day.
+    fn abandon_renewal(&mut self, now: Monotonic) -> Stage {
+        tracing::warn!(
+            lane = self.common.config.lane.0,
+            "the backup is not renewed, since it may have the last copy of an unreadable entry"
+        );
+        self.uploader.renew_at = now + Nanos::from_millis(RENEWAL_MS);
+
+        let Some(image) = self.log.image() else { return Stage::Idle };
+        let image = Arc::new(TierImage { renewal: None, ..image.clone() });
+        Stage::Proposed(Uploaded { image, point: None })
+    }
+
+    fn on_written(&mut self, written: Written) -> Stage {
+        self.uploader.failures.on_success(self.common.config.lane);
+        if let Some(repacked) = &written.repacked {
+            self.uploader.repacks.on_done(repacked);
+        }
+        written.uploaded.map_or(Stage::Idle, Stage::Proposed)
+    }
+
+    fn await_commit(&mut self, now: Monotonic, lsn: Lsn, point: Option<LanePoint>) -> Stage {
+        if lsn >= self.log.replica.committed_end(&self.common.config, self.log.tail) {
+            return Stage::Committing(lsn, point);
+        }
+        if let Some(point) = point {
+            self.uploader.point.on_upload_committed(point);
+        }
+        // An upload has a bounded size, so the next one may be due already.
+        self.uploader.look_at = now;
+        Stage::Idle
+    }
+
+    fn fail(&mut self, now: Monotonic, error: UploadFailure) -> Stage {
+        self.uploader.failures.on_failure(self.common.config.lane, error);
+        self.give_up(now)
+    }
+
+    /// Ends the upload without a result. No root lists its objects, so a sweep deletes them later.
+    fn give_up(&mut self, now: Monotonic) -> Stage {
+        self.uploader.point.on_upload_failed();
+        self.uploader.look_at = now + self.uploader.failures.next_pause(&self.common.config);
+        self.common.counters.uploads_failed += 1;
+        Stage::Idle
+    }
+
+    /// Gives up a slow upload if the lane is about to refuse transactions. Only a purge of aborted
+    /// records makes room for them, and no purge can end during an upload.
+    pub fn yield_to_purges(&mut self, now: Monotonic) {
+        let Some(turn) = self.uploader.turn() else { return };
+        let LogView { tail, compactor, .. } = self.log;
+        let config = &self.common.config;
+        let patience = config.ticks(YIELD_TICKS);
+
+        let is_slow = now >= turn.began_at + patience;
+        let is_nearly_full = 4 * tail.transactions.item_count() >= 3 * config.transaction_items_max;
+        if is_slow && is_nearly_full && compactor.purged_round(&tail.upkeep).is_some() {
+            self.cancel_read();
+            self.uploader.stage = self.give_up(now);
+            self.uploader.look_at = now + patience;
+        }
+    }
+
+    /// The first step of a restore point. Returns whether the lane is ready for the cut.
+    pub fn prepare_point(&mut self, io: &mut Io<'_>, generation: u64) -> bool {
+        self.advance(io);
+        if self.uploader.term.is_none_or(|term| term.generation != generation) {
+            return false;
+        }
+        self.uploader.point.prepare();
+
+        let config = &self.common.config;
+        let (Some(image), Some(access)) = (self.log.image(), &config.bucket) else { return false };
+        let excludes_cut = self.uploader.turn().is_some_and(|turn| turn.excludes_cut);
+        !excludes_cut
+            && image.backup.generation == generation
+            && !self.log.is_behind(config, access)
+    }
+
+    /// The last step of a restore point: uploads up to the cut.
+    pub fn store_cut(&mut self, io: &mut Io<'_>) -> CutProgress {
+        if self.uploader.point.release() {
+            self.uploader.look_at = io.now.monotonic;
+        }
+        self.advance(io);
+        self.uploader.point.progress()
+    }
+}

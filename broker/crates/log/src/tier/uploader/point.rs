@@ -1,0 +1,179 @@
+//! The lane's part in a restore point. The controller leads all lanes through these steps together:
+//!
+//! ```text
+//! None ─ Preparing ─ Taken ─ Released ─ Storing ─ Stored
+//! ```
+//! The cuts of all lanes must fit together, so the controller has them taken at about the same
+//! moment, and checks them before any is uploaded. A failed upload, and the end of the leadership,
+//! abandon the point.
+
+use corelog_history::LogStarts;
+use corelog_history::point::LanePoint;
+use corelog_protocol::ids::Lsn;
+
+use crate::format::checkpoint::CheckpointImage;
+use crate::state::partitions::Partitions;
+use crate::state::producers::Producers;
+use crate::state::tail::Tail;
+use crate::store::segments::Segments;
+use crate::tier::scan::Goal;
+
+/// The answer of [`crate::Log::store_cut`].
+#[derive(Clone, Copy, Debug)]
+pub enum CutProgress {
+    Abandoned,
+    Uploading,
+    Stored(LanePoint),
+}
+
+#[derive(Debug, Default)]
+pub struct RestorePoint {
+    step: Step,
+}
+
+#[derive(Debug, Default)]
+enum Step {
+    #[default]
+    None,
+    /// The backlog is being uploaded, so that little is left after the cut.
+    Preparing,
+    /// The cut, with the lane's state there, waits for the controller's check.
+    Taken(Cut, Box<CheckpointImage>),
+    /// The controller has asked for the upload.
+    Released(Cut, Box<CheckpointImage>),
+    Storing(Cut),
+    Stored(LanePoint),
+}
+
+#[derive(Debug)]
+struct Cut {
+    end: Lsn,
+    /// The nonces of the segments with entries that were not uploaded at the cut. The cleaner must leave them unchanged
+    /// until they are read: it may remove records for reasons that lie behind the cut.
+    segments: Vec<u64>,
+    log_starts: LogStarts,
+}
+
+impl RestorePoint {
+    pub fn is_begun(&self) -> bool {
+        !matches!(self.step, Step::None)
+    }
+
+    pub fn prepare(&mut self) {
+        if !self.is_begun() {
+            self.step = Step::Preparing;
+        }
+    }
+
+    pub fn is_preparing(&self) -> bool {
+        matches!(self.step, Step::Preparing)
+    }
+
+    /// Takes the cut at the end of the log. Returns false if the point is abandoned.
+    pub fn take_cut(
+        &mut self,
+        tail: &Tail,
+        segments: &Segments,
+        partitions: &Partitions,
+        producers: &Producers,
+    ) -> bool {
+        let (Step::Preparing, Some(image)) = (&self.step, &tail.upkeep.tier) else { return false };
+
+        let sealed =
+            segments.sealed_with_entries().filter(|sealed| sealed.end_lsn > image.uploaded_end);
+        let active = segments.active().map(|active| active.nonce);
+        let cut = Cut {
+            end: tail.next_lsn,
+            segments: sealed.map(|sealed| sealed.nonce).chain(active).collect(),
+            log_starts: self.log_starts(partitions),
+        };
+        self.step = Step::Taken(cut, Box::new(tail.checkpoint_image(partitions, producers)));
+        true
+    }
+
+    fn cut(&self) -> Option<&Cut> {
+        match &self.step {
+            Step::Taken(cut, _) | Step::Released(cut, _) | Step::Storing(cut) => Some(cut),
+            Step::None | Step::Preparing | Step::Stored(_) => None,
+        }
+    }
+
+    /// Whether a cut is taken, and not stored yet.
+    pub fn has_cut(&self) -> bool {
+        self.cut().is_some()
+    }
+
+    /// The log starts that an upload obeys. A record that has expired since the cut still belongs
+    /// to the restore point.
+    pub fn log_starts(&self, partitions: &Partitions) -> LogStarts {
+        if let Some(cut) = self.cut() {
+            return cut.log_starts.clone();
+        }
+        LogStarts(
+            partitions.existing().map(|partition| (partition.id, partition.log_start)).collect(),
+        )
+    }
+
+    /// Allows the upload of the cut. Returns whether the cut has waited for that.
+    pub fn release(&mut self) -> bool {
+        let has_waited = matches!(self.step, Step::Taken(..));
+        self.step = match std::mem::take(&mut self.step) {
+            Step::Taken(cut, state) => Step::Released(cut, state),
+            step => step,
+        };
+        has_waited
+    }
+
+    pub fn is_upload_due(&self, committed_end: Lsn) -> bool {
+        matches!(&self.step, Step::Released(cut, _) if cut.end <= committed_end)
+    }
+
+    /// Returns the goal of the upload, and the LSN at which it ends.
+    pub fn begin_upload(&mut self) -> (Goal, Lsn) {
+        let Step::Released(cut, state) = std::mem::take(&mut self.step) else {
+            unreachable!("a cut is due only once it is released");
+        };
+        let end = cut.end;
+        self.step = Step::Storing(cut);
+        (Goal::Cut(state), end)
+    }
+
+    /// An upload has read all its entries. Abandons the point if the cleaner may have removed some
+    /// of them first.
+    pub fn on_scanned(&mut self, segments: &Segments) {
+        let Step::Storing(cut) = &self.step else { return };
+        // A rewritten segment has another nonce.
+        let is_unchanged = |nonce: &u64| {
+            segments.active().is_some_and(|active| active.nonce == *nonce)
+                || segments.sealed().iter().rev().any(|sealed| sealed.nonce == *nonce)
+        };
+        if !cut.segments.iter().all(is_unchanged) {
+            self.abandon();
+        }
+    }
+
+    pub fn on_upload_failed(&mut self) {
+        if matches!(self.step, Step::Storing(_)) {
+            self.abandon();
+        }
+    }
+
+    pub fn on_upload_committed(&mut self, point: LanePoint) {
+        // An upload from before the point was abandoned and prepared again is not that of the present cut.
+        if matches!(self.step, Step::Storing(_)) {
+            self.step = Step::Stored(point);
+        }
+    }
+
+    pub fn progress(&self) -> CutProgress {
+        match self.step {
+            Step::None | Step::Preparing => CutProgress::Abandoned,
+            Step::Taken(..) | Step::Released(..) | Step::Storing(_) => CutProgress::Uploading,
+            Step::Stored(point) => CutProgress::Stored(point),
+        }
+    }
+
+    pub fn abandon(&mut self) {
+        self.step = Step::None;
+    }
+}

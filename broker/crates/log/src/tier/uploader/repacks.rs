@@ -1,0 +1,95 @@
+//! Frees the space of dead records in the history. `corelog_history::repack` does a bounded piece
+//! of that work in each upload, and this module remembers where the next piece begins.
+//!
+//! An erasure needs one whole pass over the catalogs, from the first one on.
+
+use std::sync::Arc;
+
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::time::Monotonic;
+use corelog_history::{LogStarts, Repacked, Upload, repack};
+
+use super::Written;
+use crate::format::tier::TierImage;
+use crate::step::BucketAccess;
+use crate::tier::scan::{Uploaded, publish};
+
+#[derive(Debug, Default)]
+pub struct Repacks {
+    /// Time of the next look for dead objects.
+    due_at: Monotonic,
+    /// Index of the catalog at which the next repack begins.
+    next_catalog: usize,
+    /// The erasure for which the history is being repacked, or has been.
+    erasure: Option<HistoryErasure>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct HistoryErasure {
+    number: u64,
+    is_done: bool,
+}
+
+/// One piece of the work.
+pub struct Repack {
+    first_catalog: usize,
+    is_erasure: bool,
+    pack_bytes: usize,
+}
+
+impl Repacks {
+    pub fn is_due(&self, now: Monotonic) -> bool {
+        now >= self.due_at
+    }
+
+    /// Whether the history is free of the records that this erasure deletes.
+    pub fn has_erased(&self, number: u64) -> bool {
+        self.erasure == Some(HistoryErasure { number, is_done: true })
+    }
+
+    /// Plans the next piece. `erasure`: the number of an erasure that waits for the bucket.
+    pub fn begin(&mut self, access: &BucketAccess, erasure: Option<u64>, now: Monotonic) -> Repack {
+        self.due_at = now + access.upkeep_every;
+        if erasure != self.erasure.map(|known| known.number) {
+            self.erasure = erasure.map(|number| HistoryErasure { number, is_done: false });
+            self.next_catalog = 0;
+        }
+
+        // A catalog that cannot be repacked must not keep the later ones from their turn. An erasure has to wait for it.
+        let first_catalog = self.next_catalog;
+        if erasure.is_none() {
+            self.next_catalog += 1;
+        }
+        Repack { first_catalog, is_erasure: erasure.is_some(), pack_bytes: access.pack_bytes }
+    }
+
+    pub fn on_done(&mut self, repacked: &Repacked) {
+        self.next_catalog = repacked.next.unwrap_or(0);
+        if let Some(erasure) = &mut self.erasure {
+            erasure.is_done = repacked.next.is_none();
+        }
+    }
+}
+
+impl Repack {
+    pub(super) async fn run(
+        self,
+        mut upload: Upload,
+        mut image: TierImage,
+        generation: u64,
+        starts: LogStarts,
+    ) -> Result<Written, BucketError> {
+        let Self { first_catalog, is_erasure, pack_bytes } = self;
+        let mut root = upload.load_root(image.root, generation).await?;
+        let history = &mut root.history;
+        let repacked =
+            repack(&mut upload, history, first_catalog, &starts, is_erasure, pack_bytes).await?;
+
+        let mut uploaded = None;
+        if repacked.has_changed {
+            publish(&mut upload, &mut image, &root).await?;
+            uploaded = Some(Uploaded { image: Arc::new(image), point: None });
+        }
+        Ok(Written { uploaded, repacked: Some(repacked) })
+    }
+}

@@ -1,0 +1,156 @@
+//! Chooses the task of the next upload. No state changes here. The first task that is due wins:
+//!
+//! | task | is due |
+//! | --- | --- |
+//! | cut | when the controller has released it |
+//! | extend | when a few packs of entries have gathered, or the disk is low |
+//! | renew the backup | when it is half dead, daily, after an erasure, a new claim, or a change of a policy to `delete` |
+//! | repack the history | at regular times, and for an erasure |
+//!
+//! An erasure takes three tasks in turn: it extends, repacks, and renews.
+
+use corelog_base::io::time::Now;
+use corelog_protocol::ids::Lsn;
+
+use super::Uploader;
+use crate::clean::erase::ErasureState;
+use crate::clean::space::live_bytes;
+use crate::format::tier::{Backup, Renewal, TierImage};
+use crate::step::{BucketAccess, Common, Tiering};
+use crate::tier::rewind;
+use crate::tier::view::{LogView, due_bytes};
+
+/// A backup that has changed is renewed after this many ms. So removed values do not stay in the bucket for ever.
+pub const RENEWAL_MS: u64 = 24 * 3_600_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Task {
+    /// Uploads the new entries exactly up to the cut of a restore point.
+    Cut,
+    /// Uploads the new entries that are committed.
+    Extend,
+    BeginRenewal(Renewal),
+    ContinueRenewal,
+    Repack,
+}
+
+/// The facts from which the task follows.
+pub struct Schedule<'a> {
+    pub uploader: &'a Uploader,
+    pub common: &'a Common,
+    pub log: LogView<'a>,
+    pub image: &'a TierImage,
+    pub access: &'a BucketAccess,
+    pub generation: u64,
+    pub now: Now,
+}
+
+impl Schedule<'_> {
+    pub fn due_task(&self) -> Option<Task> {
+        let config = &self.common.config;
+        let Uploader { point, repacks, .. } = self.uploader;
+
+        // The latest root may be that of the previous leader, and is certain only once it is committed.
+        let LogView { tail, replica, .. } = self.log;
+        if replica.cleanable_end(config, tail) == Lsn(0) && tail.upkeep.checkpoint_end > 1 {
+            return None;
+        }
+
+        // Any other task could take the root beyond the cut.
+        if point.has_cut() {
+            return point.is_upload_due(self.log.uploadable_end(config)).then_some(Task::Cut);
+        }
+
+        let erasure = self.log.pending_erasure(self.common);
+        if self.is_extension_due(erasure) {
+            return Some(Task::Extend);
+        }
+
+        // A renewal or a repack would hold up the cut. Only a backup of another generation must be renewed first.
+        if point.is_preparing() && self.image.backup.generation == self.generation {
+            return None;
+        }
+        if let Some(task) = self.due_renewal(erasure) {
+            return Some(task);
+        }
+
+        let is_repack_due = repacks.is_due(self.now.monotonic) && self.image.history_bytes > 0;
+        (erasure.is_some() || is_repack_due).then_some(Task::Repack)
+    }
+
+    fn is_extension_due(&self, erasure: Option<ErasureState>) -> bool {
+        let config = &self.common.config;
+        let uploaded_end = self.image.uploaded_end;
+        if uploaded_end >= self.log.uploadable_end(config) {
+            return false;
+        }
+        // A rewind comes first, since any other upload drops the lost catalogs from the root.
+        if rewind::is_due(self.image, self.access) {
+            return false;
+        }
+
+        // The batches that an erasure deletes lie below its `start_lsn`, and a later cut might
+        // upload them. So an ordinary upload, which skips them, first moves `uploaded_end` beyond
+        // them.
+        if erasure.is_some_and(|erasure| erasure.start_lsn > uploaded_end) {
+            return true;
+        }
+
+        // A low disk waits to evict sealed segments, so even a small upload helps.
+        let lacks_sealed = self.log.segments.active_first_lsn() > Some(uploaded_end);
+        self.log.backlog_bytes() >= due_bytes(config, self.access)
+            || lacks_sealed && self.log.is_disk_low(self.common)
+    }
+
+    fn due_renewal(&self, erasure: Option<ErasureState>) -> Option<Task> {
+        let TierImage { backup, renewal, .. } = *self.image;
+        let Uploader { repacks, renew_at, .. } = self.uploader;
+
+        // A renewal records an erasure as complete, so it may name one only after the history is
+        // repacked.
+        let erased = match erasure {
+            Some(erasure) if repacks.has_erased(erasure.number) => erasure.number,
+            _ => renewal.map_or(backup.erased, |running| running.erased),
+        };
+        let begin =
+            Task::BeginRenewal(Renewal { position: Lsn(0), generation: self.generation, erased });
+
+        // A renewal for another generation or erasure begins again.
+        if let Some(running) = renewal {
+            let is_current = running.generation == self.generation && running.erased == erased;
+            return Some(if is_current { Task::ContinueRenewal } else { begin });
+        }
+
+        let is_required = backup.generation != self.generation || erased > backup.erased;
+        let may_look = repacks.is_due(self.now.monotonic) && self.now.monotonic >= *renew_at;
+        (is_required || may_look && self.is_renewal_worthwhile()).then_some(begin)
+    }
+
+    fn is_renewal_worthwhile(&self) -> bool {
+        let LogView { partitions, segments, compactor, .. } = self.log;
+        let mut live = 0;
+        for partition in partitions.existing() {
+            let listed = self.image.partition(partition.id);
+            let is_in_backup = listed.end > listed.history_end.max(partition.log_start);
+            if !is_in_backup {
+                continue;
+            }
+            // The policy has changed. The records can be evicted only once a renewal has moved them
+            // to the history.
+            if partition.tiering != Tiering::Backup {
+                return true;
+            }
+            live += live_bytes(partition, segments, compactor);
+        }
+
+        // A renewal reads all segments, which has to be worth it.
+        let Backup { bytes, renewed_bytes, renewed_at, .. } = self.image.backup;
+        let dead_bytes_min =
+            due_bytes(&self.common.config, self.access).max(segments.stored_bytes() / 8);
+        let is_mostly_dead = bytes > 2 * live.max(renewed_bytes) + dead_bytes_min;
+
+        let is_old = self.now.wall.0.abs_diff(renewed_at.0) >= RENEWAL_MS;
+        let has_changed = bytes != renewed_bytes || bytes > 2 * live;
+        is_mostly_dead || is_old && has_changed
+    }
+}

@@ -1,0 +1,152 @@
+//! Appends a lane checkpoint on the leader, and applies it on a follower. Both end with the same
+//! state.
+
+use corelog_base::limits::BODY_BYTES_HARD;
+use corelog_protocol::entry::{EntryKind, entry_bytes};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+
+use super::CheckpointSchedule;
+use super::proposal::Proposal;
+use crate::format::checkpoint;
+use crate::format::checkpoint::CheckpointImage;
+use crate::format::upkeep::ClockStep;
+use crate::state::clock;
+use crate::state::clock::LaneClock;
+use crate::state::starts::PendingStarts;
+use crate::step::{Io, NO_PARTITION};
+use crate::store::reserve::ReserveAccess;
+use crate::write::Appender;
+use crate::write::append::EntrySpec;
+
+/// Borrows the parts of the log that a lane checkpoint may change.
+pub struct CheckpointHandler<'a> {
+    pub appender: Appender<'a>,
+    pub schedule: &'a mut CheckpointSchedule,
+    pub starts: &'a mut PendingStarts,
+}
+
+impl CheckpointHandler<'_> {
+    /// Appends a lane checkpoint with these decisions, and returns its LSN. `None` if the log has
+    /// no room.
+    pub fn append_proposal(&mut self, io: &mut Io<'_>, proposal: Proposal) -> Option<Lsn> {
+        if !self.may_have_room(io) {
+            return None;
+        }
+        let Appender { tail, partitions, producers, .. } = &mut self.appender;
+        tail.transactions.drop_expired(partitions);
+        let mut image = tail.checkpoint_image(partitions, producers);
+        proposal.apply_to(&mut image);
+        self.append(io, image, None)
+    }
+
+    /// Records a jump of the wall clock, if there was one. Returns the lane's time.
+    #[inline]
+    pub fn follow_clock(mut self, io: &mut Io<'_>) -> i64 {
+        let time = self.appender.tail.read_clock(io.now);
+        if time == io.now.wall.0 { time } else { self.record_jump(io, time) }
+    }
+
+    #[cold]
+    fn record_jump(&mut self, io: &mut Io<'_>, time: i64) -> i64 {
+        // The lane keeps its old time for as long as the jump is not recorded.
+        if !self.appender.common.config.has_topics() || !self.may_have_room(io) {
+            return time;
+        }
+        let Appender { tail, partitions, producers, segments, .. } = &self.appender;
+        let wall = io.now.wall.0;
+        let step =
+            ClockStep { lsn: tail.next_lsn.0, time: wall, jump_ms: wall.saturating_sub(time) };
+        let mut image = tail.checkpoint_image(partitions, producers);
+        image.shift_times(step.jump_ms);
+
+        // A step matters while older records exist. Those in a bucket are older than the first
+        // segment.
+        if image.upkeep.tier.is_none() {
+            image.upkeep.clock_steps.retain(|step| Lsn(step.lsn) > segments.first_lsn());
+        }
+        clock::push_step(&mut image.upkeep.clock_steps, step);
+        self.append(io, image, Some(step));
+        self.appender.tail.read_clock(io.now)
+    }
+
+    /// False while the last refused checkpoint would be refused again. That spares building an
+    /// image of megabytes.
+    fn may_have_room(&mut self, io: &mut Io<'_>) -> bool {
+        self.schedule.refused_bytes.is_none_or(|bytes| self.make_room(io, bytes))
+    }
+
+    fn make_room(&mut self, io: &mut Io<'_>, bytes: usize) -> bool {
+        let has_room = self.appender.make_room(io, bytes, bytes, ReserveAccess::All).is_ok();
+        self.schedule.refused_bytes = (!has_room).then_some(bytes);
+        has_room
+    }
+
+    /// Appends a lane checkpoint, if there is room, and returns its LSN. `step`: the lane's clock jumps with it.
+    fn append(
+        &mut self,
+        io: &mut Io<'_>,
+        mut image: CheckpointImage,
+        step: Option<ClockStep>,
+    ) -> Option<Lsn> {
+        image.upkeep.checkpoint_end = self.appender.tail.next_lsn.0 + 1;
+        let body = checkpoint::encode(&image);
+
+        // Room is made before the clock jumps: a roll writes a local checkpoint, which must still
+        // have the old time.
+        let bytes = entry_bytes(body.len());
+        if body.len() > BODY_BYTES_HARD || !self.make_room(io, bytes) {
+            return None;
+        }
+
+        if let Some(ClockStep { time, jump_ms, .. }) = step {
+            let Appender { common, tail, partitions, producers, .. } = &mut self.appender;
+            tracing::warn!(
+                lane = common.config.lane.0,
+                jump_ms,
+                "the clock has jumped: new records get the new time, old ones keep their age"
+            );
+            common.counters.clock_steps += 1;
+            tail.clock = LaneClock::at(io.now);
+            tail.append_time = time;
+            producers.load(&image.producers);
+            partitions.forget_ages();
+        }
+
+        let entry = EntrySpec::own(EntryKind::LaneCheckpoint, NO_PARTITION, &body);
+        let appended = self.appender.append_entry(io, entry).expect("room was made for the entry");
+        self.apply_decisions(appended.lsn, image);
+        self.schedule.pause(&self.appender.common.config, io.now.monotonic, bytes);
+        Some(appended.lsn)
+    }
+
+    /// Takes over the state in a leader's lane checkpoint. A follower that got no gaps has that
+    /// state already. Returns the partitions that the caller has to delete.
+    pub fn install(&mut self, lsn: Lsn, image: CheckpointImage) -> Vec<PartitionId> {
+        let Appender { partitions, producers, .. } = &mut self.appender;
+        producers.load(&image.producers);
+
+        // The entries that have moved the log starts may have become gaps.
+        let mut log_starts = Vec::new();
+        let mut deleted = Vec::new();
+        for state in image.partitions.iter().filter(|state| state.next_offset > 0) {
+            let id = PartitionId(state.partition);
+            if state.deleted == 1 {
+                deleted.push(id);
+            } else if partitions.ensure(id).log_start.0 < state.log_start {
+                log_starts.push((id, Offset(state.log_start)));
+            }
+        }
+        self.starts.announce_log_starts(partitions, lsn, log_starts);
+        self.apply_decisions(lsn, image);
+        deleted
+    }
+
+    fn apply_decisions(&mut self, lsn: Lsn, image: CheckpointImage) {
+        let Appender { tail, partitions, segments, .. } = &mut self.appender;
+        self.schedule.on_checkpoint(lsn, segments.preparer.is_full());
+        // The image lacks the aborted ranges of the purges that it ends.
+        tail.transactions.load(&image.transactions);
+        tail.upkeep = image.upkeep;
+        self.starts.announce_local_starts(partitions, tail, lsn);
+    }
+}

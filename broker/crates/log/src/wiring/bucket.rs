@@ -1,0 +1,105 @@
+//! Lets the bucket's answers reach uploads, retention and reads, and takes the lane's part of a
+//! restore point. `crate::tier` does the work.
+
+use corelog_base::io::time::Now;
+use corelog_protocol::ids::PartitionId;
+
+use crate::Log;
+use crate::retention::bucket::BucketExpiry;
+use crate::step::{BucketAccess, Io, Tiering};
+use crate::tier::{CutProgress, TierStatus};
+
+impl Log {
+    /// Sets or changes the bucket. May be called at any time.
+    pub fn set_bucket(&mut self, access: BucketAccess) {
+        self.common.config.bucket = Some(access);
+    }
+
+    pub fn set_tiering(&mut self, partition: PartitionId, tiering: Tiering) {
+        if let Some(at) = self.partitions.find(partition) {
+            self.partitions.list[at as usize].tiering = tiering;
+        }
+    }
+
+    /// Tells a leader whether the disk of one of its followers is full.
+    pub fn set_follower_full(&mut self, is_full: bool) {
+        self.replica.set_follower_full(is_full);
+    }
+
+    /// The bucket has answered an order, or has a free turn or memory. Continues all work that waits for it.
+    pub fn on_bucket(&mut self, io: &mut Io<'_>) {
+        if self.common.config.bucket.is_none() || !self.lifecycle.is_recovered() {
+            return;
+        }
+        self.advance_bucket_reads(io.now.monotonic);
+        self.advance_bucket_expiry(io.now);
+        self.uploads().advance(io);
+    }
+
+    /// Runs after every event of the log, so it looks at the reads only when their deadline has come.
+    pub(super) fn advance_tier(&mut self, io: &mut Io<'_>) {
+        let now = io.now.monotonic;
+        if self.bucket_reads.deadline().is_some_and(|deadline| deadline <= now) {
+            self.advance_bucket_reads(now);
+        }
+
+        self.uploads().follow_term();
+        if self.lifecycle.is_closing() {
+            self.on_bucket(io);
+        } else if self.uploader.may_advance(now) {
+            self.uploads().advance(io);
+        }
+    }
+
+    fn advance_bucket_expiry(&mut self, now: Now) {
+        // Only a leader moves log starts.
+        if self.view().leadership(&self.common).is_none() {
+            self.bucket_expiry = BucketExpiry::default();
+            return;
+        }
+        let Self { common, tail, partitions, bucket_reads, retention, .. } = self;
+        self.bucket_expiry.begin_if_due(&common.config, now, tail, partitions, bucket_reads);
+        self.bucket_expiry.advance(common.config.lane, partitions, retention);
+    }
+
+    /// `None` if the lane has never had a bucket.
+    pub fn tier_status(&self) -> Option<TierStatus> {
+        let image = self.tail.upkeep.tier.as_ref()?;
+        let evicted = self.partitions.list.iter().filter(|partition| partition.has_evicted());
+
+        Some(TierStatus {
+            backlog_bytes: self.view().backlog_bytes(),
+            history_bytes: image.history_bytes,
+            backup_bytes: image.backup.bytes,
+            evicted_partitions: evicted.count() as u32,
+            upload_failure: self.uploader.failure().cloned(),
+            read_failure: self.bucket_reads.failure().cloned(),
+        })
+    }
+
+    /// Uploads the backlog. Returns true once the rest can be uploaded at short notice.
+    pub fn prepare_point(&mut self, io: &mut Io<'_>, generation: u64) -> bool {
+        self.uploads().prepare_point(io, generation)
+    }
+
+    /// Takes the cut at the end of the log. Returns false if the point is abandoned.
+    pub fn take_cut(&mut self, io: &mut Io<'_>) -> bool {
+        self.uploads().advance(io);
+        let Self { uploader, tail, segments, partitions, producers, .. } = self;
+        let is_taken = uploader.point_mut().take_cut(tail, segments, partitions, producers);
+        if is_taken {
+            // The upload waits until the entries in front of the cut are committed.
+            self.writer.flush_now();
+        }
+        is_taken
+    }
+
+    /// Uploads up to the cut. The caller asks again until that has ended.
+    pub fn store_cut(&mut self, io: &mut Io<'_>) -> CutProgress {
+        self.uploads().store_cut(io)
+    }
+
+    pub fn abandon_point(&mut self) {
+        self.uploader.point_mut().abandon();
+    }
+}

@@ -1,0 +1,286 @@
+//! Passes each completion of the disk to the owner that gave the order. After every event,
+//! [`Log::advance`] lets all owners start the work that has become possible. So no owner has to
+//! know which others wait for it.
+
+use corelog_base::io::disk::{DiskDone, OpId};
+use corelog_base::io::memory::Piece;
+use corelog_base::io::time::Monotonic;
+use corelog_protocol::ids::Lsn;
+
+use crate::Log;
+use crate::clean::RewriteContext;
+use crate::step::{Common, Io, LaneRead, LogEvent, LogFailure, Purpose, ReadId};
+
+impl Log {
+    /// A disk order of this log (see [`crate::OpIds::owner`]) is complete.
+    pub fn on_disk(&mut self, io: &mut Io<'_>, op: OpId, done: DiskDone) {
+        let common = &mut self.common;
+        let purpose = common.on_order_done(op, &done);
+
+        // A copy asks about its target disk, which says nothing about this one.
+        if let DiskDone::Space { free_bytes } = done
+            && purpose != Purpose::Copy
+        {
+            common.free_bytes = Some(free_bytes);
+        }
+
+        let has_failed = matches!(done, DiskDone::Failed(_));
+        match purpose {
+            Purpose::CommitWrite(_) if has_failed => common.fail(LogFailure::Write),
+            Purpose::CommitFlush(_) if has_failed => common.fail(LogFailure::Flush),
+            // After a failure nothing is acknowledged, not even commits that were in flight.
+            Purpose::CommitWrite(_) | Purpose::CommitFlush(_) if common.failure.is_some() => {}
+            Purpose::CommitWrite(number) => {
+                self.writer.on_write_done(number, io.now.monotonic);
+                self.advance_durable(io);
+            }
+            Purpose::CommitFlush(flush) => {
+                self.writer.on_flush_done(flush);
+                self.advance_durable(io);
+            }
+            Purpose::ZeroFill => self.writer.on_zeros_done(common, &done),
+            Purpose::Prepare => self.on_preparation_done(io.now.monotonic, &done),
+            Purpose::Footer => self.segments.on_footer_done(common, io, &done),
+            Purpose::Retention => {
+                self.retention.on_footer_read(io.memory, &self.segments, &done);
+                self.ticks.tick_before(io.now.monotonic);
+            }
+            Purpose::Space => self.cleaner.on_space(common),
+            Purpose::Rewrite => self.cleaner.on_rewrite_done(common, &done),
+            Purpose::Removal => {
+                self.cleaner.on_removal_done(common, io, &mut self.segments.preparer, &done);
+                if self.cleaner.is_idle() {
+                    self.segments.preparer.on_space_freed();
+                    self.ticks.tick_before(io.now.monotonic);
+                }
+            }
+            Purpose::CloseSpare(_) | Purpose::RemoveSpare | Purpose::SyncSpareRemoval => {
+                self.cleaner.on_spare_done(common, io, purpose, has_failed);
+            }
+            Purpose::Close => {}
+            Purpose::Recover => self.on_recovery_order_done(io, done),
+            Purpose::Manifest => self.on_manifest_order_done(io, &done),
+            Purpose::Read(read) => self.on_read_done(io, read, None, &done),
+            Purpose::Gather(read, number) => self.on_read_done(io, read, Some(number), &done),
+            Purpose::Repair => self.on_repair_done(io, &done),
+            Purpose::Copy | Purpose::CopyRead(_) => {
+                if let Some(copy) = &mut self.copy {
+                    copy.on_done(common, io, &done);
+                }
+            }
+        }
+
+        self.advance(io);
+    }
+
+    fn on_preparation_done(&mut self, now: Monotonic, done: &DiskDone) {
+        let Common { config, counters, .. } = &mut self.common;
+        let is_start = self.segments.active().is_none();
+        if let Err(failure) = self.segments.preparer.on_done(config, counters, now, is_start, done)
+        {
+            self.common.fail(failure);
+        }
+        // A replicated log waits for space instead: its replica acknowledges and votes only when the log is open.
+        if self.segments.preparer.is_full() && !self.common.config.replicated {
+            self.lifecycle.announce_recovered(&mut self.common, false);
+        }
+    }
+
+    /// Advances the durable end after a write or flush.
+    fn advance_durable(&mut self, io: &mut Io<'_>) {
+        let Self { tail, segments, partitions, .. } = self;
+        self.writer.advance_durable(&mut self.common, io, tail, segments, partitions);
+        self.manifest.on_progress(&self.common.config, io.now.monotonic);
+        if self.lifecycle.is_opening() {
+            self.complete_start();
+        }
+        self.replica.on_durable(self.tail.durable_end);
+        self.advance_committed();
+    }
+
+    /// Applies everything that takes effect when its entry is committed.
+    pub(super) fn advance_committed(&mut self) {
+        let end = self.committed_end();
+        let Self { common, replica, partitions, starts, .. } = self;
+        replica.advance_high_watermarks(partitions, end);
+        self.tail.transactions.on_committed(end);
+
+        // Each of these gives the cleaner work. Further log starts may also have waited for this
+        // commit.
+        let has_expired = starts.commit_log_starts(common, partitions, replica, end);
+        let has_evicted = starts.commit_local_starts(partitions, end);
+        let is_covered = self.checkpoint_schedule.on_committed(end);
+        if has_expired || has_evicted || is_covered {
+            self.ticks.tick_at_once();
+        }
+    }
+
+    /// Passes the answer to a read of the lane on to its reader: the cleaner, the scrub, an upload,
+    /// or the shard.
+    pub(super) fn on_lane_read(
+        &mut self,
+        io: &mut Io<'_>,
+        read: ReadId,
+        from: Lsn,
+        answer: LaneRead,
+        pieces: Vec<Piece>,
+    ) {
+        let Self { common, reads, tail, writer, segments, partitions, compactor, damage, .. } =
+            self;
+
+        // A rewrite says itself whether an unreadable entry is new damage, since it may be that
+        // entry's repair.
+        if let Some(rewrite) = self.cleaner.reader(read) {
+            let cx = &mut RewriteContext {
+                io,
+                common,
+                reads,
+                tail,
+                writer,
+                segments,
+                partitions,
+                compactor,
+            };
+            if let Some(corrupt) = rewrite.on_read(cx, answer, &pieces) {
+                damage.on_corrupt(common, segments, corrupt);
+            }
+            for piece in pieces {
+                io.memory.release(piece.slot);
+            }
+            return;
+        }
+
+        if let LaneRead::Unreadable { lsn, .. } = answer {
+            damage.on_corrupt(common, segments, lsn);
+        }
+        if damage.scrub().is_reading(read) {
+            // The read has verified the checksums, and the scrub wants no more.
+            for piece in pieces {
+                io.memory.release(piece.slot);
+            }
+            damage.on_scrub_read(common, segments, answer, io.now.monotonic);
+        } else if self.uploader.read() == Some(read) {
+            self.uploads().on_read(io, answer, pieces);
+        } else {
+            common.events.push_back(LogEvent::LaneReadDone { read, from, answer, pieces });
+        }
+    }
+
+    /// The deadline of `next_deadline` may have passed. Cheap if it has not.
+    pub fn on_wake(&mut self, io: &mut Io<'_>) {
+        self.advance(io);
+    }
+
+    /// When `on_wake` is due. Any call of another method may change it.
+    pub fn next_deadline(&self) -> Option<Monotonic> {
+        let is_active = self.lifecycle.is_opening() || self.lifecycle.is_running();
+        if self.common.failure.is_some() {
+            return None;
+        }
+        if !is_active {
+            // A dormant log writes only its manifest, which repeats the replica's promises.
+            let is_due = |due_at: &Monotonic| self.is_dormant() && *due_at != Monotonic::NEVER;
+            return self.manifest.deadline().filter(is_due);
+        }
+
+        let scrub = self.damage.scrub().deadline(&self.common, &self.segments);
+        // An empty lane needs no ticks, so it never wakes its shard.
+        let has_data = !self.segments.sealed().is_empty()
+            || self.common.config.bucket.is_some()
+            || self.segments.active().is_some_and(|active| active.has_batches());
+        let is_kept_up = self.lifecycle.is_running() || !self.common.config.replicated;
+        let deadlines = [
+            Some(self.writer.deadline()),
+            self.manifest.deadline(),
+            self.segments.preparer.backoff_until(),
+            (has_data && is_kept_up).then(|| self.upkeep_deadline()),
+            scrub.filter(|_| self.lifecycle.is_running()),
+            self.uploader.deadline(),
+            self.bucket_reads.deadline(),
+        ];
+        // Each step asks each lane. `flatten` and `min` would take three times the instructions.
+        let earliest = deadlines
+            .iter()
+            .fold(Monotonic::NEVER, |earliest, due| earliest.min(due.unwrap_or(Monotonic::NEVER)));
+        (earliest != Monotonic::NEVER).then_some(earliest)
+    }
+
+    /// Starts all work that has become possible. Called after every event.
+    pub(super) fn advance(&mut self, io: &mut Io<'_>) {
+        if self.common.failure.is_none() && self.lifecycle.is_recovered() {
+            self.writer.advance_linger(io.now.monotonic);
+            self.writer.order_flushes(&mut self.common, io);
+            if !self.lifecycle.is_closing() {
+                self.advance_segments(io);
+                // The manifest comes last, so that one write lists all changes of the segments.
+                if self.manifest.deadline().is_some_and(|due_at| due_at <= io.now.monotonic) {
+                    self.write_manifest(io);
+                }
+            }
+        }
+
+        // Reads go on after a failure.
+        self.reads.expire(io.memory, io.now.monotonic);
+        if self.common.config.bucket.is_some() {
+            self.advance_tier(io);
+        }
+
+        let is_ready = self.writer.is_ready(&self.common.config, &self.segments);
+        if self.refused.take_retry(&self.common, &self.segments, is_ready) {
+            self.common.events.push_back(LogEvent::Room);
+            // The log's own entry with log starts may have been among the refused ones.
+            if self.retention.has_wanted() {
+                self.ticks.tick_before(io.now.monotonic);
+            }
+        }
+
+        if self.copy.is_some() {
+            self.advance_copy(io);
+        }
+        self.advance_stop(io);
+    }
+
+    /// The work of a log that is not closing.
+    fn advance_segments(&mut self, io: &mut Io<'_>) {
+        if self.segments.active().is_none() && !self.lifecycle.is_dormant() {
+            self.appender().begin_first_segment(io);
+        }
+        self.segments.advance_preparer(&mut self.common, io, &self.tail, &self.replica);
+
+        // Recovery trusts a footer and does not scan the segment, so it would miss unreadable entries. A replicated log
+        // writes no footer before the first segment of this start lists those entries in its header.
+        if self.common.config.replicated {
+            self.advance_repair(io);
+            if !self.lifecycle.is_running() {
+                return;
+            }
+        }
+        let Self { segments, common, writer, tail, .. } = self;
+        segments.advance_footer(common, io, |sealed| writer.has_flushed(tail, sealed));
+
+        self.advance_upkeep(io);
+        if self.writer.is_padding_due(&self.common, io.now.monotonic) {
+            self.appender().write_padding(io);
+        }
+        if self.lifecycle.is_running() {
+            self.writer.advance_zero_fill(&mut self.common, io, &self.segments);
+            self.advance_scrub(io);
+        }
+    }
+
+    /// Another log in the same data directory has failed, so this one takes no more writes either.
+    pub fn fail(&mut self) {
+        self.common.fail(LogFailure::Directory);
+    }
+
+    #[inline]
+    pub fn poll_event(&mut self) -> Option<LogEvent> {
+        self.common.events.pop_front()
+    }
+
+    /// Whether `poll_event` would return an event.
+    #[inline]
+    pub fn has_events(&self) -> bool {
+        !self.common.events.is_empty()
+    }
+}

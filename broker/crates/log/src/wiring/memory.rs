@@ -1,0 +1,51 @@
+//! The log's share of its shard's memory, and the idle memory that the shard lends to the tail
+//! cache.
+
+use corelog_base::io::memory::Memory;
+use corelog_base::io::time::Monotonic;
+
+use crate::Log;
+use crate::step::LogConfig;
+
+impl Log {
+    /// Changes [`LogConfig::keeps_cache_surplus`](crate::LogConfig::keeps_cache_surplus).
+    pub fn keep_cache_surplus(&mut self, keeps: bool) {
+        self.common.config.keeps_cache_surplus = keeps;
+    }
+
+    /// Bytes of pool slots that the tail cache holds.
+    pub fn cached_bytes(&self) -> usize {
+        self.writer.cache().bytes()
+    }
+
+    /// Heap bytes of the lists by which readers find the cached batches.
+    pub fn cache_list_bytes(&self) -> usize {
+        self.writer.cache().list_bytes()
+    }
+
+    /// The time at which the oldest commit of the tail cache was written, if that commit is surplus.
+    pub fn oldest_cache_surplus(&self) -> Option<Monotonic> {
+        self.writer.cache().oldest_surplus(self.common.config.tail_cache_bytes)
+    }
+
+    /// Evicts the surplus commits that were written up to this time.
+    pub fn evict_cache_surplus(&mut self, memory: &mut dyn Memory, written_until: Monotonic) {
+        let limit = self.common.config.tail_cache_bytes;
+        self.writer.evict(memory, &mut self.partitions, |bytes, oldest| {
+            bytes > limit && oldest.written_at <= written_until
+        });
+    }
+
+    /// Takes over the limits that are shares of a shard's memory and disk.
+    ///
+    /// Memory above a lower share is not taken back, but is not used again once it is free. The bound of the producers
+    /// holds from the next epoch on.
+    pub fn take_shares_of(&mut self, other: &LogConfig) {
+        self.common.config.take_shares_of(other);
+    }
+
+    /// Bytes of pool slots that the log holds now: open commit, tail cache, reads and repair.
+    pub fn memory_bytes(&self) -> usize {
+        self.writer.memory_bytes() + self.reads.memory_bytes() + self.damage.memory_bytes()
+    }
+}

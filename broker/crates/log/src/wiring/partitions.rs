@@ -1,0 +1,66 @@
+//! Opens and deletes partitions, and reports their bounds and sizes.
+
+use corelog_protocol::entry::LOCAL_PARTITION;
+use corelog_protocol::ids::PartitionId;
+
+use crate::Log;
+use crate::clean::space::live_bytes;
+use crate::step::{PartitionBounds, PartitionBytes, Retention};
+
+impl Log {
+    /// Adds a partition, or changes its retention. May be called at any time, even during recovery.
+    pub fn open_partition(&mut self, partition: PartitionId, retention: Retention) {
+        assert_ne!(partition, LOCAL_PARTITION);
+        let has_changed = self.partitions.open(partition, retention);
+        if has_changed {
+            self.bucket_expiry.on_retention_changed();
+        }
+    }
+
+    /// Lets the batches of a partition use the reserve, since they are the state of consumer groups. The state partitions
+    /// of queues need no such call.
+    pub fn set_holds_state(&mut self, partition: PartitionId) {
+        self.partitions.ensure(partition).holds_state = true;
+    }
+
+    /// Deletes a partition for good. The cleaner frees its space.
+    pub fn delete_partition(&mut self, partition: PartitionId) {
+        self.partitions.delete(partition);
+        self.set_thinning(partition, None);
+    }
+
+    /// Bounds of a partition. `None` if it is unknown, deleted, or the log failed before it was recovered.
+    pub fn partition(&self, partition: PartitionId) -> Option<PartitionBounds> {
+        self.partition_at(partition, 0).map(|(_, bounds)| bounds)
+    }
+
+    /// As [`Self::partition`], with the partition's index in the list. `at` is the index of an earlier call, and spares
+    /// the search if it still fits.
+    pub fn partition_at(&self, partition: PartitionId, at: u32) -> Option<(u32, PartitionBounds)> {
+        if !self.lifecycle.is_recovered() && self.common.failure.is_some() {
+            return None;
+        }
+        let at = self.partitions.find_at(partition, at)?;
+        let partition = &self.partitions.list[at as usize];
+        (!partition.deleted).then(|| (at, partition.bounds()))
+    }
+
+    /// All partitions that are not deleted, in no particular order.
+    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, PartitionBounds)> {
+        self.partitions.existing().map(|partition| (partition.id, partition.bounds()))
+    }
+
+    /// Stored bytes of a partition on this replica. `None` if it is unknown or deleted.
+    pub fn partition_bytes(&self, partition: PartitionId) -> Option<PartitionBytes> {
+        let partition = self.partitions.get(partition).filter(|partition| !partition.deleted)?;
+        let live = live_bytes(partition, &self.segments, &self.compactor);
+        Some(PartitionBytes { live, dead: partition.bytes - live })
+    }
+
+    /// Live bytes of each partition from this position on. A partition keeps its position while the log is open.
+    pub fn live_partitions(&self, position: usize) -> impl Iterator<Item = (PartitionId, u64)> {
+        let partitions = self.partitions.list.iter().skip(position);
+        partitions
+            .map(|partition| (partition.id, live_bytes(partition, &self.segments, &self.compactor)))
+    }
+}

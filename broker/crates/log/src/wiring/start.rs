@@ -1,0 +1,193 @@
+//! The start of a log.
+//!
+//! ```text
+//! read the manifest ─ recover ─ [dormant] ─ prepare a segment ─ first commit and manifest durable
+//! ```
+//! A replicated log waits dormant until its replica says where it continues, unless the start has
+//! said so already.
+
+use corelog_base::io::disk::DiskDone;
+use corelog_base::io::time::Monotonic;
+use corelog_base::lane_log::Resume;
+
+use crate::Log;
+use crate::format::COMMITS_START;
+use crate::recover::{Recovered, Recovery, RecoveryContext};
+use crate::state::snapshot::LaneSnapshot;
+use crate::state::tail::Tail;
+use crate::step::{Io, LogEvent, LogFailure, Phase};
+
+impl Log {
+    /// Begins recovery. [`LogEvent::Recovered`] or [`LogEvent::Failed`] ends it.
+    pub fn start(&mut self, io: &mut Io<'_>) {
+        self.begin_recovery(io, None, None);
+    }
+
+    /// As [`Self::start`], but entries from LSN `resume.at` on are void, and the log continues there.
+    /// [`LogEvent::Recovered`] is sent when everything in `resume` is durable. If the log is not readable that far, or
+    /// has accepted a later epoch, it stays dormant, and the report says so.
+    pub fn start_at(&mut self, io: &mut Io<'_>, resume: Resume) {
+        assert!(self.common.config.replicated);
+        self.begin_recovery(io, Some(resume), None);
+    }
+
+    /// As [`Self::start_at`], but the log begins with `snapshot` instead of the entries on disk. Their space is freed
+    /// once the first segment of the new log is durable.
+    ///
+    /// # Panics
+    /// If `resume` does not continue where the snapshot ends.
+    pub fn start_from_snapshot(&mut self, io: &mut Io<'_>, resume: Resume, snapshot: LaneSnapshot) {
+        assert!(self.common.config.replicated);
+        assert_eq!(resume.at, snapshot.first());
+        self.begin_recovery(io, Some(resume), Some(Box::new(snapshot)));
+    }
+
+    /// `resume`: where the log has to continue. `snapshot`: replaces everything on disk.
+    fn begin_recovery(
+        &mut self,
+        io: &mut Io<'_>,
+        resume: Option<Resume>,
+        snapshot: Option<Box<LaneSnapshot>>,
+    ) {
+        self.lifecycle.become_starting();
+        self.recovery = Some(Box::new(Recovery::new(&self.common.config, resume, snapshot)));
+        self.manifest.load(&mut self.common, io);
+    }
+
+    pub(super) fn on_manifest_order_done(&mut self, io: &mut Io<'_>, done: &DiskDone) {
+        let is_loaded = self.manifest.on_done(&mut self.common, io, done);
+        if self.lifecycle.is_closing() || self.common.failure.is_some() {
+            return;
+        }
+        match &mut self.recovery {
+            Some(recovery) if is_loaded => {
+                let (common, partitions) = (&mut self.common, &mut self.partitions);
+                let manifest = self.manifest.content().clone();
+                recovery.start(&mut RecoveryContext { io, common, partitions }, manifest);
+            }
+            Some(_) => {}
+            None => self.complete_start(),
+        }
+    }
+
+    pub(super) fn on_recovery_order_done(&mut self, io: &mut Io<'_>, done: DiskDone) {
+        if self.lifecycle.is_closing() || self.common.failure.is_some() {
+            return;
+        }
+        let Some(recovery) = &mut self.recovery else { return };
+        let (common, partitions) = (&mut self.common, &mut self.partitions);
+        let cx = &mut RecoveryContext { io, common, partitions };
+        if let Err(failure) = recovery.on_done(cx, done) {
+            return self.common.fail(failure);
+        }
+        if !recovery.is_done() {
+            return;
+        }
+
+        self.manifest.on_compared(recovery.lost_file());
+        // The first recovery in this process has reported the loss already.
+        if !recovery.is_reopening() {
+            cx.common.events.extend(self.manifest.lost_file().map(LogEvent::FileLost));
+        }
+        if self.manifest.lost_file().is_some() && cx.common.config.refuses_lost_files() {
+            return self.common.fail(LogFailure::LostFile);
+        }
+        if let Some(recovery) = self.recovery.take() {
+            let recovered = recovery.finish(cx);
+            self.on_recovered(io.now.monotonic, recovered);
+        }
+    }
+
+    /// Takes over the result of recovery. A replicated log may now wait for its role; any other prepares its first
+    /// segment.
+    fn on_recovered(&mut self, now: Monotonic, recovered: Recovered) {
+        self.partitions.count_gone();
+        self.producers = recovered.producers;
+        self.tail = Tail {
+            next_lsn: recovered.next_lsn,
+            durable_end: recovered.next_lsn,
+            epoch: recovered.epoch,
+            epochs: recovered.epochs,
+            append_time: recovered.append_time,
+            upkeep: recovered.upkeep,
+            transactions: recovered.transactions,
+            ..Tail::new()
+        };
+
+        self.segments.on_recovered(
+            recovered.sealed,
+            recovered.next_sequence,
+            recovered.is_from_snapshot,
+        );
+        self.replica.set_accepted(recovered.accepted, recovered.unreplaced);
+        self.damage.on_recovered(recovered.gap);
+
+        let is_intact = recovered.report.entries_corrupt == 0 && !recovered.report.has_lost_files;
+        self.lifecycle.on_recovered(recovered.report);
+        self.ticks.restart(&self.common.config, now);
+        self.checkpoint_schedule.pause(&self.common.config, now, 0);
+        self.starts.on_recovered(&mut self.partitions, &self.tail);
+
+        if self.common.config.replicated {
+            self.on_replica_recovered(recovered.resume);
+        } else {
+            if self.manifest.lost_file().is_some() {
+                self.manifest.on_loss_accepted(recovered.next_lsn);
+            } else if is_intact {
+                self.manifest.on_recovered_intact(&self.common.config, now, recovered.next_lsn);
+            }
+            self.appender().begin_preparation();
+        }
+    }
+
+    /// Recovery is done. The log stays dormant, or prepares its first segment if it was told where to continue.
+    fn on_replica_recovered(&mut self, resume: Option<Resume>) {
+        self.replica.on_recovered(&mut self.partitions, self.tail.next_lsn);
+        if let Some(resume) = resume {
+            if resume.accepted < self.replica.accepted() {
+                // The caller did not know this log's accepted epoch, and recovery has already left out entries for it.
+                self.common.fail(LogFailure::Recovery);
+                return;
+            }
+            if resume.at == self.tail.next_lsn {
+                self.continue_at(resume);
+                return;
+            }
+        }
+        self.lifecycle.become_dormant(&mut self.common);
+    }
+
+    /// Opens a dormant log where it ends. [`LogEvent::Resumed`] is sent when that is durable.
+    pub fn resume(&mut self, io: &mut Io<'_>, resume: Resume) {
+        assert_eq!(self.lifecycle.phase(), Phase::Dormant);
+        assert_eq!(resume.at, self.tail.next_lsn);
+        assert!(resume.accepted >= self.replica.accepted());
+        self.damage.abandon_repair(io.memory);
+        self.continue_at(resume);
+        self.advance(io);
+    }
+
+    fn continue_at(&mut self, resume: Resume) {
+        self.lifecycle.become_resuming();
+        let unreplaced = resume.unreplaced.filter(|bound| bound.end > resume.at);
+        self.replica.set_accepted(resume.accepted, unreplaced);
+        self.appender().begin_preparation();
+    }
+
+    /// Ends a start, once the first commit of its segment is durable and the manifest lists that segment.
+    pub(super) fn complete_start(&mut self) {
+        if !self.manifest.lists_current_segments() {
+            return;
+        }
+        if self.common.config.replicated {
+            // That commit has only a local checkpoint, so the durable LSN does not move with it.
+            let active = self.segments.active();
+            let is_begun = active.is_some_and(|active| active.durable_position > COMMITS_START);
+            if self.lifecycle.phase() == Phase::Resuming && is_begun {
+                self.lifecycle.announce_resumed(&mut self.common);
+            }
+        } else if self.replica.is_leading() && self.tail.durable_end == self.tail.next_lsn {
+            self.lifecycle.announce_recovered(&mut self.common, true);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Questions that change nothing: where the log ends, how much space it takes, and which work may
+//! delay its appends.
+
+use corelog_base::io::disk::OpId;
+use corelog_protocol::ids::{Epoch, Lsn};
+
+use crate::Log;
+use crate::step::{LogConfig, LogCounters, LogFailure, LogSpace, Purpose};
+
+impl Log {
+    pub fn config(&self) -> &LogConfig {
+        &self.common.config
+    }
+
+    pub fn counters(&self) -> &LogCounters {
+        &self.common.counters
+    }
+
+    /// False during recovery, and forever if it failed. The bounds of partitions are not reliable then, and reads fail.
+    pub fn is_recovered(&self) -> bool {
+        self.lifecycle.is_recovered()
+    }
+
+    pub fn failure(&self) -> Option<LogFailure> {
+        self.common.failure
+    }
+
+    /// Epoch of the next entry that is appended here. 0 until recovery is done.
+    pub fn epoch(&self) -> Epoch {
+        self.tail.epoch
+    }
+
+    /// LSN of the next entry.
+    pub fn next_lsn(&self) -> Lsn {
+        self.tail.next_lsn
+    }
+
+    /// LSN of the first entry in the open commit. `None` if it has no entries.
+    pub fn open_commit_first_lsn(&self) -> Option<Lsn> {
+        self.writer.begun().map(|commit| commit.first_lsn)
+    }
+
+    /// Every entry below this LSN is durable on this broker's disk.
+    pub fn durable_end(&self) -> Lsn {
+        self.tail.durable_end
+    }
+
+    /// Segments on disk, including the active one.
+    pub fn segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
+    /// Bytes that were written to the segments of this log.
+    pub fn stored_bytes(&self) -> u64 {
+        self.segments.stored_bytes()
+    }
+
+    /// Disk space of this log, by cause. Takes time in proportion to partitions and segments.
+    pub fn space(&self) -> LogSpace {
+        self.space_with(self.live_partitions(0).map(|(_, bytes)| bytes).sum())
+    }
+
+    /// Like [`Self::space`], for a caller that has added up [`Self::live_partitions`] itself.
+    pub fn space_with(&self, live: u64) -> LogSpace {
+        self.cleaner.space(&self.segments, live)
+    }
+
+    /// The disk order in flight that delays the next segment, if a refused append waits for that segment.
+    pub fn awaited_segment(&self) -> Option<OpId> {
+        self.common.preparation().filter(|_| self.refused.needs_segment())
+    }
+
+    /// Whether appends wait for the next segment.
+    pub fn is_roll_waiting(&self) -> bool {
+        self.segments.needs_roll() && self.refused.needs_segment()
+    }
+
+    /// Whether a write of zeros is in flight.
+    pub fn is_zero_filling(&self) -> bool {
+        self.writer.is_zero_filling()
+    }
+
+    /// Whether a disk order of the cleaner or the compactor is in flight.
+    pub fn is_cleaning(&self) -> bool {
+        self.common.purposes().any(|purpose| match purpose {
+            Purpose::Rewrite | Purpose::Removal => true,
+            Purpose::Read(read) | Purpose::Gather(read, _) => {
+                self.compactor.is_scanning()
+                    || self.cleaner.rewrite().is_some_and(|rewrite| rewrite.is_reading(read))
+            }
+            _ => false,
+        })
+    }
+}

@@ -1,0 +1,75 @@
+//! The stop of a log.
+//!
+//! ```text
+//! flush the last entries ─ [tiny last segment] ─ manifest ─ [rest of a disk copy] ─ close the files
+//! ```
+//! A log that has failed, or was never recovered, writes nothing, and only closes its files.
+
+use corelog_base::io::time::Monotonic;
+
+use crate::Log;
+use crate::step::{Io, Phase};
+use crate::write::last_segment::LastSegment;
+
+impl Log {
+    /// Takes no more entries, makes the appended ones durable and closes the files. [`crate::LogEvent::Stopped`] follows.
+    pub fn stop(&mut self, io: &mut Io<'_>) {
+        self.lifecycle.become_stopping();
+        self.advance(io);
+    }
+
+    /// As [`Self::stop`], with a few more disk orders that make the next start short.
+    pub fn stop_for_restart(&mut self, io: &mut Io<'_>) {
+        let first_bytes = self.segment_sizes().min();
+        let has_grown =
+            self.segments.active().is_some_and(|active| active.file_bytes > first_bytes);
+        // A footer would hide known damage from the next recovery.
+        let is_intact = !self.is_damaged() && !self.is_locating_damage();
+        if self.lifecycle.is_running() && self.common.config.has_topics() && has_grown && is_intact
+        {
+            self.last_segment = LastSegment::Prepare;
+        }
+        self.stop(io);
+    }
+
+    pub(super) fn advance_stop(&mut self, io: &mut Io<'_>) {
+        if self.lifecycle.phase() == Phase::Stopping {
+            let can_write = self.common.failure.is_none() && self.lifecycle.is_recovered();
+            if can_write && self.segments.active().is_some() && !self.appender().write_rest(io) {
+                return;
+            }
+            if can_write {
+                self.last_segment = self.last_segment.advance(&mut self.appender(), io);
+                if self.manifest.is_idle() && self.manifest.has_changes() {
+                    self.write_manifest(io);
+                }
+            }
+
+            // An order in flight still uses its file and its memory.
+            if self.common.has_orders() || !self.finish_copy(io) {
+                return;
+            }
+            self.lifecycle.become_closing();
+            self.close_files(io);
+        }
+        if self.lifecycle.phase() == Phase::Closing && !self.common.has_orders() {
+            self.lifecycle.become_stopped(&mut self.common);
+        }
+    }
+
+    fn close_files(&mut self, io: &mut Io<'_>) {
+        self.damage.abandon_repair(io.memory);
+        self.writer.clear(io.memory);
+        self.reads.expire(io.memory, Monotonic::NEVER);
+        for partition in &mut self.partitions.list {
+            partition.cached.clear();
+        }
+        if let Some(recovery) = self.recovery.take() {
+            recovery.abandon(io.memory);
+        }
+        self.segments.abandon();
+        self.cleaner.abandon(io.memory);
+
+        self.common.close_all_files(io);
+    }
+}

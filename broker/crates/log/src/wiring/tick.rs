@@ -1,0 +1,122 @@
+//! The order of the background work that gives space back.
+//!
+//! 1. Each replica counts its expired bytes, and takes over the findings of a compaction scan.
+//! 2. The leader appends new log starts, and a lane checkpoint.
+//! 3. Each replica chooses segments to drop or to rewrite.
+//!
+//! A tick only starts work. Scans and rewrites then go on after every event, at their own pace.
+
+use corelog_base::io::time::Monotonic;
+use corelog_protocol::entry::EntryKind;
+
+use crate::Log;
+use crate::format::log_start;
+use crate::retention::LaneTime;
+use crate::step::{AppendError, Io, NO_PARTITION};
+use crate::upkeep::Proposal;
+use crate::write::append::EntrySpec;
+
+impl Log {
+    pub(super) fn upkeep_deadline(&self) -> Monotonic {
+        let jobs = self.cleaner.deadline().into_iter().chain(self.compactor.deadline());
+        jobs.fold(self.ticks.next_at(), Monotonic::min)
+    }
+
+    pub(super) fn advance_upkeep(&mut self, io: &mut Io<'_>) {
+        let now = io.now.monotonic;
+        if now >= self.ticks.next_at() {
+            self.ticks.restart(&self.common.config, now);
+            self.tick(io);
+        }
+
+        let (reads, compactor, mut cx) = self.reading(io);
+        let mut has_ended = compactor.advance(reads, &mut cx);
+        if !self.cleaner.is_idle() {
+            let (cleaner, mut cx) = self.cleaning(io);
+            has_ended |= cleaner.advance(&mut cx);
+        }
+
+        // The next scan or rewrite need not wait for the regular tick.
+        if has_ended {
+            self.segments.preparer.on_space_freed();
+            self.ticks.tick_before(now);
+        }
+    }
+
+    fn tick(&mut self, io: &mut Io<'_>) {
+        self.on_bucket(io);
+
+        // The count needs the segments in order, which they are only without the unused ones.
+        let (cleaner, mut cx) = self.cleaning(io);
+        cleaner.drop_unused(&mut cx);
+        self.segments.count_expired(&mut self.partitions);
+
+        // Both passes of a rewrite must see the same findings.
+        let config = &self.common.config;
+        let is_committed = self.replica.is_checkpoint_committed(config, &self.tail);
+        if self.cleaner.rewrite().is_none() {
+            let Self { compactor, cleaner, segments, partitions, damage, tail, .. } = self;
+            let may_scan = is_committed && !cleaner.is_paused();
+            compactor.on_tick(
+                config,
+                &tail.upkeep,
+                segments.first_lsn(),
+                io.now.monotonic,
+                may_scan,
+            );
+            if cleaner.wants_roll(segments, partitions, compactor, damage) {
+                self.appender().roll_early(io);
+            }
+        }
+
+        // New decisions build on the previous ones, so those must be committed.
+        let may_decide = self.replica.may_decide() && self.lifecycle.is_running() && is_committed;
+        if may_decide && self.common.config.has_topics() {
+            // Log starts go first: they need little room, and do not wait for the time of the next checkpoint.
+            let time = self.checkpoints().follow_clock(io);
+            if self.append_log_starts(io, time).is_ok() {
+                self.append_lane_checkpoint(io, time);
+            }
+        }
+
+        let (cleaner, mut cx) = self.cleaning(io);
+        cleaner.on_tick(&mut cx);
+    }
+
+    /// Appends the log starts that are due, if there are any. `time`: the lane's time.
+    fn append_log_starts(&mut self, io: &mut Io<'_>, time: i64) -> Result<(), AppendError> {
+        let Self { retention, common, segments, partitions, tail, .. } = self;
+        let time = LaneTime { now: time, steps: &tail.upkeep.clock_steps };
+        retention.find_expired(common, io, segments, partitions, time);
+        let Some(starts) = retention.due(&self.starts) else { return Ok(()) };
+
+        let body = log_start::encode(starts.iter().copied());
+        let entry = EntrySpec::own(EntryKind::LogStart, NO_PARTITION, &body);
+        let appended = self.appender().append_entry(io, entry)?;
+        self.retention.clear_wanted();
+        self.starts.announce_log_starts(&mut self.partitions, appended.lsn, starts);
+        Ok(())
+    }
+
+    /// Appends a lane checkpoint, if one is due.
+    fn append_lane_checkpoint(&mut self, io: &mut Io<'_>, time: i64) {
+        let now = io.now.monotonic;
+        self.uploads().yield_to_purges(now);
+        let is_urgent = self.checkpoint_schedule.is_due_for_state(&self.segment_sizes())
+            || self.uploader.is_root_urgent(&self.common, self.view());
+        if self.checkpoint_schedule.is_paused(now) && !is_urgent {
+            return;
+        }
+
+        // Ranges that have expired anyway must not cause a purge.
+        if self.tail.transactions.is_crowded(&self.common.config) {
+            self.tail.transactions.drop_expired(&self.partitions);
+        }
+
+        let proposal = Proposal::new(&self.common, self.view(), &self.uploader, time, now);
+        let is_due = is_urgent || proposal.is_needed(self.view(), &self.uploader);
+        if is_due && let Some(lsn) = self.checkpoints().append_proposal(io, proposal) {
+            self.uploader.on_root_appended(&mut self.common, lsn);
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Idempotent producers and transactions: gives the shard their tables, and appends their entries.
+
+use corelog_base::account::Account;
+use corelog_base::producer::ProducerEpoch;
+use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::entry::EntryKind;
+use corelog_protocol::ids::{Offset, PartitionId};
+
+use crate::Log;
+use crate::format::owners::PairOwner;
+use crate::format::transactions::TransactionEntry;
+use crate::state::producers::Producers;
+use crate::state::transactions::Transactions;
+use crate::step::{AppendError, Appended, Body, Io, NO_PARTITION, NewEntry, ProducerInfo};
+use crate::store::reserve::ReserveAccess;
+use crate::write::append::EntrySpec;
+
+impl Log {
+    pub fn producers(&self) -> &Producers {
+        &self.producers
+    }
+
+    pub fn transactions(&self) -> &Transactions {
+        &self.tail.transactions
+    }
+
+    /// The last stable offset of a partition whose high watermark is `committed_end`.
+    #[inline]
+    pub fn stable_end(&self, partition: PartitionId, committed_end: Offset) -> Offset {
+        let transactions = &self.tail.transactions;
+        if transactions.are_all_stable() {
+            return committed_end;
+        }
+        let known = self.partitions.get(partition);
+        known.map_or(committed_end, |partition| {
+            transactions.stable_end(partition).min(committed_end)
+        })
+    }
+
+    /// Makes sure that this batch will create or continue a pair of `sender`.
+    ///
+    /// # Errors
+    /// The reason why nothing was appended. The batch must not be appended either.
+    pub fn announce_owner(
+        &mut self,
+        io: &mut Io<'_>,
+        batch: &ProducerInfo,
+        sender: &Account,
+    ) -> Result<(), AppendError> {
+        let Some(owner) = self.producers.owner_to_announce(batch, sender, &self.tail.transactions)
+        else {
+            return Ok(());
+        };
+
+        let pair = PairOwner {
+            partition: batch.partition,
+            producer: batch.producer,
+            owner: owner.clone(),
+        };
+        let body = TransactionEntry::Owner(pair).encode();
+        let entry = NewEntry {
+            kind: EntryKind::Transaction.to_wire(),
+            partition: NO_PARTITION,
+            partition_at: 0,
+            record_count: 0,
+            body: Body::Bytes(&body),
+            crc_checked: true,
+            producer: None,
+            awaited: false,
+        };
+        self.append(io, entry).map(drop)
+    }
+
+    /// Appends a step of a transaction. The shard must call `on_turn` afterwards.
+    ///
+    /// # Errors
+    /// The reason why nothing was appended.
+    pub fn append_transaction_entry(
+        &mut self,
+        io: &mut Io<'_>,
+        entry: &TransactionEntry,
+    ) -> Result<Appended, AppendError> {
+        self.append_for_transaction(
+            io,
+            EntrySpec::own(EntryKind::Transaction, NO_PARTITION, &entry.encode()),
+        )
+    }
+
+    /// Appends the marker that ends a producer's transaction in a partition. The shard must call `on_turn` afterwards.
+    ///
+    /// # Errors
+    /// The reason why nothing was appended.
+    pub fn append_marker(
+        &mut self,
+        io: &mut Io<'_>,
+        partition: PartitionId,
+        producer: ProducerEpoch,
+        outcome: TransactionOutcome,
+    ) -> Result<Appended, AppendError> {
+        let marker = outcome.marker(producer.id, producer.epoch, io.now.wall.0);
+        let entry =
+            EntrySpec { record_count: 1, ..EntrySpec::own(EntryKind::Batch, partition, &marker) };
+        self.append_for_transaction(io, entry)
+    }
+
+    /// These entries may use the reserve like the state of groups. Otherwise an open transaction on a full disk would block
+    /// the compaction that frees it.
+    fn append_for_transaction(
+        &mut self,
+        io: &mut Io<'_>,
+        entry: EntrySpec<'_>,
+    ) -> Result<Appended, AppendError> {
+        self.check_open()?;
+        self.checkpoints().follow_clock(io);
+        let mut appender = self.appender();
+        let access =
+            if appender.is_reserve_spent() { ReserveAccess::None } else { ReserveAccess::State };
+        let appended = appender.append_entry(io, EntrySpec { access, ..entry })?;
+        self.writer.flush_now();
+        Ok(appended)
+    }
+}

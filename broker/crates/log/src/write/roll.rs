@@ -1,0 +1,126 @@
+//! The change of segments: the active one is sealed, the prepared one becomes active, and its first
+//! entry is a checkpoint. This needs no disk order of its own, since `store/prepare.rs` has made
+//! the file ahead of time.
+
+use corelog_base::io::time::Nanos;
+use corelog_protocol::entry::{EntryKind, LOCAL_PARTITION};
+use corelog_protocol::ids::Epoch;
+
+use super::Appender;
+use super::append::EntrySpec;
+use crate::format::checkpoint;
+use crate::step::{Io, LogEvent};
+use crate::store::prepare::{Prepared, ReserveRequest};
+use crate::store::reserve::ReserveAccess;
+use crate::store::sizes::SegmentSizes;
+
+/// Delay after a roll at which retention checks again. By then the new checkpoint is nearly always durable.
+const LOOK_AFTER_ROLL: Nanos = Nanos::from_millis(10);
+
+impl Appender<'_> {
+    /// Begins the first segment after a start. A lane with one copy also starts its epoch there.
+    pub fn begin_first_segment(&mut self, io: &mut Io<'_>) {
+        // Only a log with an active segment can free space, so this one may use the reserve.
+        let bytes = self.segment_sizes().reserved(0);
+        self.segments.preparer.demand(bytes, bytes);
+        self.segments.preparer.request_reserve(ReserveRequest::of(bytes));
+        let Some(prepared) = self.segments.preparer.take_ready() else { return };
+        self.activate(io, prepared);
+        if !self.common.config.replicated {
+            let before = Epoch(self.tail.epoch.0 - 1);
+            let appended = self.append_epoch_start(io, before);
+            appended.expect("a prepared segment has room for an epoch start");
+        }
+        self.write_commit(io);
+    }
+
+    /// Changes to the prepared segment if it is ready and has room for an entry of `bytes`. The other arguments are
+    /// those of [`Self::make_room`].
+    pub fn roll(
+        &mut self,
+        io: &mut Io<'_>,
+        bytes: usize,
+        bytes_expected: usize,
+        access: ReserveAccess,
+    ) -> bool {
+        let waits_already = self.segments.needs_roll();
+        self.segments.request_roll();
+        // The disk may reorder writes, so late zeros could overwrite the footer.
+        if self.writer.is_zero_filling() {
+            self.common.counters.rolls_waited += u64::from(!waits_already);
+            return false;
+        }
+
+        let may_use_reserve = access.allows_new_segments();
+        let sizes = self.segment_sizes();
+        let size = sizes.with_entry(bytes);
+        let preferred = sizes.with_entry(bytes_expected);
+        // Ordinary batches cannot use a segment in reserved disk space, so it only has to suit this entry.
+        let reserved = sizes.reserved(if may_use_reserve { bytes } else { 0 });
+        self.segments.preparer.demand(size, reserved);
+
+        let Some(prepared) = self.segments.preparer.take_ready() else {
+            self.common.counters.rolls_waited += u64::from(!waits_already);
+            if may_use_reserve {
+                self.segments.preparer.request_reserve(ReserveRequest {
+                    bytes: reserved,
+                    bytes_preferred: preferred.min(self.common.config.segment_bytes),
+                    access,
+                });
+            }
+            // A prepared segment that is too small is discarded now. No other event may come that would do it.
+            self.advance_preparer(io);
+            return false;
+        };
+
+        // An empty open commit still has its position in the old segment.
+        self.writer.drop_open(io.memory);
+        self.segments.seal_active(self.partitions, self.tail);
+        self.common.counters.rolls += 1;
+        self.activate(io, prepared);
+        true
+    }
+
+    /// Whether a roll to a regular segment need not wait.
+    pub fn is_next_segment_ready(&self) -> bool {
+        self.segments.preparer.has_next() && !self.writer.is_zero_filling()
+    }
+
+    /// Seals the active segment before it is full, if that is possible now.
+    pub fn roll_early(&mut self, io: &mut Io<'_>) {
+        if !self.is_next_segment_ready() || !self.writer.has_room(&self.common.config) {
+            return;
+        }
+        if self.writer.begun().is_some() {
+            self.write_commit(io);
+        }
+        self.roll(io, 0, 0, ReserveAccess::None);
+    }
+
+    /// Makes a prepared segment the active one, and appends its checkpoint.
+    fn activate(&mut self, io: &mut Io<'_>, prepared: Prepared) {
+        self.refused.on_activated(prepared.is_reserved);
+        self.writer.on_activated(prepared.written_bytes);
+        self.segments.activate(prepared, self.tail.next_lsn);
+        self.manifest.on_segments_changed();
+        // There is one segment more, so the oldest may have expired by size, once the new checkpoint is durable.
+        self.ticks.tick_before(io.now.monotonic + LOOK_AFTER_ROLL);
+        self.common.events.push_back(LogEvent::Rolled { first_lsn: self.tail.next_lsn });
+
+        // With this checkpoint, recovery needs no entry of an older segment for the lane's state.
+        let body = checkpoint::encode(&self.tail.checkpoint_image(self.partitions, self.producers));
+        let entry = EntrySpec::own(EntryKind::Checkpoint, LOCAL_PARTITION, &body);
+        self.append_entry(io, entry).expect("a prepared segment has room for its checkpoint");
+        self.begin_preparation();
+    }
+
+    pub fn begin_preparation(&mut self) {
+        let sizes =
+            SegmentSizes::new(&self.common.config, self.partitions, self.producers, self.tail);
+        self.segments.begin_preparation(&sizes);
+    }
+
+    pub fn advance_preparer(&mut self, io: &mut Io<'_>) {
+        self.segments.advance_preparer(self.common, io, self.tail, self.replica);
+    }
+}
