@@ -40,9 +40,10 @@ impl Cleaner {
         let Some(oldest) = sealed.front() else { return false };
         // The first segment of a replicated log stays until the first one with batches has expired: a log that still has all
         // its batches can send them to a new follower without a snapshot.
-        let decisive = match cx.common.config.replicated && oldest.first_lsn == Lsn(0) {
-            true => sealed.iter().find(|sealed| !sealed.parts.is_empty()),
-            false => Some(oldest),
+        let decisive = if cx.common.config.replicated && oldest.first_lsn == Lsn(0) {
+            sealed.iter().find(|sealed| !sealed.parts.is_empty())
+        } else {
+            Some(oldest)
         };
         decisive.is_some_and(|sealed| sealed.is_expired(cx.partitions))
             && !self.is_pinned(cx, oldest)
@@ -87,9 +88,10 @@ impl Cleaner {
         };
 
         // The more of a segment is alive, the longer it waits: entries that die meanwhile need no copy.
-        let wait = match is_urgent || self.is_space_low {
-            true => Nanos(0),
-            false => cx.common.config.ticks(2 * WAIT_TICKS * kept_bytes / file_bytes),
+        let wait = if is_urgent || self.is_space_low {
+            Nanos(0)
+        } else {
+            cx.common.config.ticks(2 * WAIT_TICKS * kept_bytes / file_bytes)
         };
 
         // A rewrite would fail at a corrupt entry, but does not read a segment in which all has

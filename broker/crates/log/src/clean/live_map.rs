@@ -32,7 +32,8 @@ impl LiveMap {
     pub fn new(index: &SegmentIndex, partitions: &Partitions) -> Self {
         let mut ahead = Vec::new();
         for part in &index.partitions {
-            let (partition, points) = (PartitionId(part.partition), index.points_of(part));
+            let partition = PartitionId(part.partition);
+            let points = index.points_of(part);
             let expired_end = partitions.get(partition).map_or(0, |known| known.expired_end());
             let ends = points.iter().skip(1).map(|next| next.offset).chain([part.next_offset]);
             let live = points.iter().zip(ends).filter(|(_, end)| *end > expired_end);

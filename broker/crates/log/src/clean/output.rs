@@ -62,8 +62,16 @@ impl Output {
             base_offset: Offset(0),
             ..EntryHeader::gap(lane, before.last(), next..next)
         };
-        let (partitions, ready) = Default::default();
-        let mut output = Self { lane, segment, partitions, epochs, next, open: None, ready };
+
+        let mut output = Self {
+            lane,
+            segment,
+            partitions: Partitions::default(),
+            epochs,
+            next,
+            open: None,
+            ready: VecDeque::new(),
+        };
         output.put(memory, &header, Body::Bytes(&body));
         output
     }
@@ -95,19 +103,20 @@ impl Output {
 
     fn put(&mut self, memory: &mut dyn Memory, header: &EntryHeader, body: Body<'_>) {
         let bytes = header.entry_bytes();
-        if self
-            .open
-            .as_ref()
-            .is_some_and(|commit| commit.len + bytes > COMMIT_BYTES || !commit.has_room_for(bytes))
-        {
+        let is_full =
+            |commit: &OpenCommit| commit.len + bytes > COMMIT_BYTES || !commit.has_room_for(bytes);
+        if self.open.as_ref().is_some_and(is_full) {
             self.close_commit(memory);
         }
+
         let ActiveSegment { commits, position, .. } = self.segment;
         let open = || OpenCommit::open(memory, commits, position, header.lsn, bytes, Vec::new());
         let commit = self.open.get_or_insert_with(open);
         commit.make_room(memory, bytes);
+        // The read has verified the body already.
         commit.copy_body(memory, body, true).expect("a body begins with its checksum");
         let start = commit.push(memory, header);
+
         self.next = header.next_lsn();
         self.segment.note(header);
         if header.kind == EntryKind::Batch {

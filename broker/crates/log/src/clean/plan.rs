@@ -43,7 +43,8 @@ pub fn choose_run(
     // The new file needs its space before the old ones give theirs back.
     let tiny_bytes = (segment_bytes / 64).max(32 << 10);
     let kept_max = (2 * tiny_bytes).max(if is_space_low { 0 } else { segment_bytes / 2 });
-    let (mut kept, mut total) = (first.kept_bytes, first.file_bytes);
+    let mut kept = first.kept_bytes;
+    let mut total = first.file_bytes;
     // Space comes back only at the end of a run, so a run reads a few segments at most.
     let mut read = 0;
     let mut points = first.kept_points;

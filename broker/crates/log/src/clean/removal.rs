@@ -1,5 +1,10 @@
 //! Removes the files of segments that have left the log, or renames them for reuse. Each removal is durable before the
 //! next one begins, so that no crash leaves a hole in the series of segments.
+//!
+//! ```text
+//! [sync the folder] ─┬─ close ─ remove ───┬─ sync the folder
+//!                    └─ rename to `.new` ─┘
+//! ```
 
 use std::collections::VecDeque;
 
@@ -61,7 +66,8 @@ impl Removals {
     }
 
     fn order(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step) {
-        let (directory, lane) = (common.config.directory, common.config.lane);
+        let directory = common.config.directory;
+        let lane = common.config.lane;
         let Spare { sequence, file, .. } = self.queue[0].spare;
         let order = match step {
             Step::Closing => DiskOrder::Close { file },

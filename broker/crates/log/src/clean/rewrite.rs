@@ -154,11 +154,12 @@ impl Run {
 impl Rewrite {
     /// `indexes`: the run among the sealed segments. The latest lane checkpoint must be committed.
     pub fn new(cx: &mut RewriteContext<'_, '_>, indexes: Range<usize>, cleanable_end: Lsn) -> Self {
-        let (file, nonce) = (cx.io.ops.next_file(cx.common.config.owner), cx.common.new_nonce());
-        let (first, last) =
-            (&cx.segments.sealed()[indexes.start], &cx.segments.sealed()[indexes.end - 1]);
-        let (sequences, lsns) =
-            (first.sequence..=last.last_sequence(), first.first_lsn..last.end_lsn);
+        let file = cx.io.ops.next_file(cx.common.config.owner);
+        let nonce = cx.common.new_nonce();
+        let first = &cx.segments.sealed()[indexes.start];
+        let last = &cx.segments.sealed()[indexes.end - 1];
+        let sequences = first.sequence..=last.last_sequence();
+        let lsns = first.first_lsn..last.end_lsn;
         // The manifest has the sum of these counts, which exposes a copy from before the rewrite.
         let old = cx.segments.sealed().range(indexes.clone());
         let rewrites = old.fold(1, |sum: u32, sealed| sum.saturating_add(sealed.rewrites));
@@ -227,8 +228,10 @@ impl Rewrite {
     }
 
     fn next_order(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskOrder> {
-        let (directory, lane) = (cx.common.config.directory, cx.common.config.lane);
-        let (file, sequence) = (self.run.file, *self.run.sequences.start());
+        let directory = cx.common.config.directory;
+        let lane = cx.common.config.lane;
+        let file = self.run.file;
+        let sequence = *self.run.sequences.start();
         let temporary = || name::preparation(directory, lane, sequence);
         match self.stage {
             Stage::Measure => {
@@ -350,7 +353,8 @@ impl Rewrite {
             return self.discard();
         };
         self.output.ready.push_back(Blocks { position: trailer.image_position, slot, len });
-        (sealed.index, sealed.index_location) = (None, IndexLocation::Footer(trailer));
+        sealed.index = None;
+        sealed.index_location = IndexLocation::Footer(trailer);
         sealed.replaces_through = Some(*sequences.end());
         sealed.rewrites = self.run.rewrites;
         self.sealed = Some(sealed);

@@ -1,4 +1,7 @@
 //! The input of a rewrite: which entries are read next, and which of them survive.
+//!
+//! A rewrite reads in two *passes*. The first one searches the old segments for survivors, and the
+//! second one reads only where it has found some. `fate` has the rules for a single entry.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -202,11 +205,13 @@ impl Source {
 
     fn fate(&mut self, cx: &RewriteContext<'_, '_>, header: &EntryHeader, body: &[u8]) -> Fate {
         match header.kind {
+            // The output makes its own checkpoint and gaps.
             _ if header.is_local() => return Fate::Dropped,
             EntryKind::Gap => return Fate::Dropped,
             // No lane checkpoint stands for this entry yet, so a replica may still need it.
             _ if header.lsn >= self.cleanable_end => return Fate::Kept,
             EntryKind::Batch => {}
+            // The lane checkpoint has the effects of all other kinds.
             _ => return Fate::Dropped,
         }
 

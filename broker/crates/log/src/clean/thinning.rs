@@ -122,6 +122,7 @@ fn thin(
 
     match kept {
         Ok(Cow::Owned(body)) if body.len() <= BODY_BYTES_HARD => Thinned::Changed { body, removed },
+        // Nothing was removed, or the batch has grown too large by its new compression.
         Ok(_) => Thinned::Unchanged,
         Err(_) => {
             // The fault may have shown only in the last byte.

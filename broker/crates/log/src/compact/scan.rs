@@ -432,7 +432,8 @@ impl Scan {
     /// Empties the table of keys, a part in each step. Then the next pass begins, or the scan is done.
     fn end_pass(&mut self) {
         if let Goal::ListOfJobs { removed, .. } = &mut self.goal {
-            (self.goal, self.next) = (Goal::RemovedJobs(std::mem::take(removed)), Offset(0));
+            self.goal = Goal::RemovedJobs(std::mem::take(removed));
+            self.next = Offset(0);
             return;
         }
 

@@ -93,7 +93,8 @@ pub struct DiskCopy {
 impl DiskCopy {
     /// `epoch`: the lane's present one.
     pub fn new(to: DirectoryId, epoch: Epoch, common: &Common, io: &mut Io<'_>) -> Self {
-        let (lane, file) = (common.config.lane, io.ops.next_file(common.config.owner));
+        let lane = common.config.lane;
+        let file = io.ops.next_file(common.config.owner);
         let mut copy = Self {
             to,
             stage: Stage::Running,
@@ -109,7 +110,8 @@ impl DiskCopy {
             left_bytes: u64::MAX,
         };
         // The lost entries may be of any epoch up to this one.
-        (copy.manifest.promised, copy.manifest.accepted) = (epoch, epoch);
+        copy.manifest.promised = epoch;
+        copy.manifest.accepted = epoch;
         let create =
             DiskOrder::Create { file, place: name::manifest(to, lane), bytes: BLOCK_BYTES as u64 };
         copy.plan([

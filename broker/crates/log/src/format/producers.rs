@@ -126,7 +126,8 @@ impl Pair {
             }
             None => self.older_count = 0,
         }
-        (self.epoch, self.latest) = (epoch, batch);
+        self.epoch = epoch;
+        self.latest = batch;
     }
 
     #[inline]
@@ -310,7 +311,8 @@ impl ProducersImage {
 
 /// Packs pairs, and leaves out the older batches of the first ones until `excess` bytes are saved.
 fn pack<'a>(pairs: impl Iterator<Item = &'a Pair>, mut excess: usize) -> Vec<u8> {
-    let (mut out, mut base) = (Vec::new(), KnownBatch::default());
+    let mut out = Vec::new();
+    let mut base = KnownBatch::default();
     for pair in pairs {
         pair.pack_latest(&base, &mut out);
         base = pair.latest;

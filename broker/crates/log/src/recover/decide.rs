@@ -3,6 +3,11 @@
 //! `D` is the highest durable end in any intact header or footer. Entries below D were durable, so damage there is
 //! corruption: it stays as a gap, and is never truncated. Damage from D on is the torn tail of a crash: the log ends in
 //! front of it, and the next segment declares the rest void ("supersedes").
+//!
+//! ```text
+//! LSN   0 1 ~ 3 4 │ 5 ~ 7      ~ unreadable
+//!                 D            2 is corrupt. 6 is torn, so the log ends behind 5.
+//! ```
 
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
@@ -72,6 +77,7 @@ pub fn void_from(headers: &[HeaderBounds], at: Option<Lsn>) -> Vec<Lsn> {
         return limits;
     }
     let mut limit = at.unwrap_or(Lsn(u64::MAX));
+    // A header truncates all segments before its own, so the limit travels backwards.
     for (at, header) in headers.iter().enumerate().rev() {
         limits[at] = limit;
         limit = limit.min(header.supersedes.unwrap_or(limit));
@@ -106,6 +112,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             continue;
         }
 
+        // LSNs and epochs never fall, so such a commit is no part of this log.
         let is_stale = commit.first_lsn < next_lsn;
         let epoch_decreases = commit.epoch_first != 0 && commit.epoch_first < epoch;
         if has_ended || is_stale || epoch_decreases {
@@ -210,6 +217,8 @@ pub fn flushed_ends(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) -
     for Found { segment, commit } in found {
         ends[*segment] = ends[*segment].max(commit.durable_end);
     }
+
+    // A later segment attests earlier ones, but not across a start, whose first segment supersedes.
     let mut later = Lsn(0);
     for (at, header) in headers.iter().enumerate().rev() {
         ends[at] = ends[at].max(later).min(limits[at]);
@@ -356,7 +365,8 @@ mod tests {
     fn checkpoint_lost_in_a_crash_is_no_corruption_at_the_second_restart() {
         let mut survivor = commit(1, 2..3, 2);
         survivor.commit.number = 1;
-        let (first, torn) = (commit(0, 0..2, 0), damaged(local(1, 2, 2, 0)));
+        let first = commit(0, 0..2, 0);
+        let torn = damaged(local(1, 2, 2, 0));
         let roll = HeaderBounds { supersedes: None, durable_end: Lsn(3) };
         let restart = HeaderBounds { supersedes: Some(Lsn(3)), ..roll };
         for found in [&[first, survivor][..], &[first, torn, survivor]] {

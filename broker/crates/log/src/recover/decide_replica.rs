@@ -1,6 +1,10 @@
 //! Decides which entries survive on a replica: all entries below the first gap. A torn entry and a corrupt one look the
 //! same, and another replica may have the missing entry. So nothing above the gap is served, nothing of it is dropped,
 //! and the decision says how far it reached.
+//!
+//! ```text
+//! LSN   0 1 ~ 3 4      The log ends behind 1, and the replica may have acknowledged up to 4.
+//! ```
 
 use corelog_protocol::ids::Lsn;
 
@@ -85,6 +89,8 @@ impl<'a> Scan<'a> {
             return;
         }
 
+        // A damaged commit of local entries leaves no gap in the LSNs, so the log goes on behind
+        // it.
         let is_local = end_lsn == commit.first_lsn;
         if is_local && !commit.is_whole() {
             if end_lsn < self.flushed_ends[segment] {
@@ -187,12 +193,16 @@ impl<'a> Scan<'a> {
             end_of_unreadable = Some(end_of_unreadable.unwrap_or_default().max(next));
             next = Lsn(0);
         }
+
+        // No commit follows the gap, but a header attests more entries: the end of the last segment
+        // is missing.
         if end_of_unreadable.is_none() && durable_end > next {
             gap_segment = decision.accepted.last().map(|accepted| accepted.segment);
         }
         let missing =
             gap_segment.and_then(|segment| missing_in(segment, durable_end, limits, found));
         decision.missing = missing.filter(|missing| next < missing.end);
+
         if durable_end > next {
             end_of_unreadable = Some(end_of_unreadable.unwrap_or_default().max(durable_end));
         }

@@ -5,6 +5,11 @@
 //! the maximum of all intact sources. An entry that is lost together with its header may have taken offsets that no
 //! source knows. Then every partition without a later source skips more offsets than the lost entries can have taken.
 //! So no offset is ever used twice.
+//!
+//! ```text
+//! for each segment   begin ─ [on_index, for a footer] ─ [begin_walk ─ on_item … ─ end_walk] ─ [seal]
+//! after the last     end
+//! ```
 
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
@@ -82,7 +87,9 @@ impl LostEntries {
     /// Ends the log at this LSN.
     fn finish(&mut self, next_lsn: Lsn) {
         self.reach(next_lsn);
-        if let (false, Some(first)) = (self.is_witnessed, self.first) {
+        if !self.is_witnessed
+            && let Some(first) = self.first
+        {
             // The lost checkpoint described the data of dropped segments. It may have been all that a partition had.
             self.count = self.count.saturating_add(first.0);
             self.end = self.end.max(first);
@@ -157,7 +164,8 @@ impl LogReplay {
         accepted.extend(decision.accepted.iter().filter(|accepted| accepted.segment == index));
         let mut segment = empty;
         if let (Some(first), Some(last)) = (accepted.first(), accepted.last()) {
-            (segment.first_lsn, segment.position) = (first.first_lsn, last.end_position);
+            segment.first_lsn = first.first_lsn;
+            segment.position = last.end_position;
         }
         self.segment = SegmentReplay { accepted, index: Some(segment), ..SegmentReplay::default() };
     }
@@ -212,6 +220,7 @@ impl LogReplay {
                     .find(|accepted| accepted.position == *position)
                     .copied();
             }
+            // The decision has taken a segment with a footer for a single commit.
             Item::Commit { .. } => self.segment.current = self.segment.accepted.first().copied(),
             Item::Entry { header, position, body } => {
                 // The log may have been truncated inside a gap.
@@ -324,12 +333,15 @@ impl LogReplay {
     ) {
         let at = partitions.ensure_at(header.partition);
         let partition = &mut partitions.list[at as usize];
+        // The offsets jump, and entries were lost since the partition's last batch: some were its
+        // own.
         if header.base_offset > partition.next_offset.max(partition.log_start)
             && partition.seen_lsn > Lsn(0)
             && partition.seen_lsn < self.lost.end
         {
             self.corrupt_ranges += 1;
         }
+
         let bytes = header.entry_bytes() as u64;
         let next = header.next_offset();
         partition.next_offset = partition.next_offset.max(next);
@@ -375,6 +387,9 @@ impl LogReplay {
     /// Ends the fold after the last segment. Returns the number of corrupt ranges.
     pub fn end(&mut self, partitions: &mut Partitions, next_lsn: Lsn, records_max: u64) -> u64 {
         self.lost.finish(next_lsn);
+
+        // Each lost entry may have been the largest possible batch, of any partition that was not
+        // seen since.
         if self.lost.count > 0 {
             let skip = self.lost.count.saturating_mul(records_max).min(SKIP_MAX);
             self.offset_floor = skip;
@@ -386,6 +401,9 @@ impl LogReplay {
                 }
             }
         }
+
+        // With one copy, all that has survived is committed. A replica lowers the high watermarks
+        // again.
         for partition in &mut partitions.list {
             if is_planted(Bug::OffsetReusedAfterCrash) {
                 partition.next_offset = Offset(partition.next_offset.0.saturating_sub(1));

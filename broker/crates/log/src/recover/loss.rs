@@ -72,9 +72,10 @@ impl Recovery {
         }
 
         if self.lost_file.is_none() {
-            let outdated = match is_replicated {
-                true => self.outdated_segment_of_replica(),
-                false => self.outdated_segment_of_only_copy(),
+            let outdated = if is_replicated {
+                self.outdated_segment_of_replica()
+            } else {
+                self.outdated_segment_of_only_copy()
             };
             let sequence = outdated.map(|at| self.segments[at].sequence);
             self.lost_file =
@@ -110,6 +111,9 @@ impl Recovery {
         // The segment is not found if a snapshot or a truncation has made it void.
         let oldest = self.segments.iter().position(|segment| segment.sequence == sequence)?;
         let first = self.survey.commits.iter().find(|found| found.segment >= oldest);
+
+        // The manifest says that the oldest segment had durable entries, but the log begins in a
+        // later one.
         let begins_later = |found: &Found| {
             found.segment > oldest && found.commit.first_lsn > self.manifest.first_lsn
         };
@@ -120,6 +124,8 @@ impl Recovery {
         {
             return Some(LostFile { sequence, kind: LossKind::Outdated });
         }
+
+        // The sum of the rewrites never falls while the manifest lists the same segments.
         let headers = self.segments[oldest..].iter().filter_map(|segment| segment.header);
         let rewrites: u64 = headers.map(|header| u64::from(header.rewrites)).sum();
         (rewrites < self.manifest.rewrites)
@@ -135,9 +141,11 @@ impl Recovery {
     /// Finds a segment whose last durable commits are gone without a trace. Damaged commits leave one: they are
     /// corruption, which costs only their own entries.
     fn outdated_segment_of_only_copy(&self) -> Option<usize> {
-        let (durable_end, lost_end) = (self.decision.durable_end, self.manifest.lost_end);
+        let durable_end = self.decision.durable_end;
+        let lost_end = self.manifest.lost_end;
         let mut last: Option<(usize, Lsn)> = None;
         for (segment, position, lsns) in self.valid_commits() {
+            // Durable LSNs are missing between two segments, and no operator has accepted that yet.
             if let Some((before, end)) = last
                 && position == COMMITS_START
                 && end.max(lost_end) < lsns.start.min(durable_end)
@@ -147,6 +155,8 @@ impl Recovery {
             }
             last = Some((segment, last.map_or(lsns.end, |(_, end)| end.max(lsns.end))));
         }
+
+        // Or they are missing behind the last commit.
         let is_outdated = durable_end > lost_end && self.is_short(durable_end);
         is_outdated.then(|| self.attested_segment().or(last.map(|(at, _)| at)))?
     }

@@ -120,7 +120,8 @@ impl FoundSegment {
     }
 
     fn seal(&self, index: SegmentIndex, location: IndexLocation) -> SealedSegment {
-        let (nonce, index) = (self.nonce(), Rc::new(index));
+        let nonce = self.nonce();
+        let index = Rc::new(index);
         SealedSegment::new(self.sequence, self.file, self.file_bytes, nonce, index, location)
     }
 }
@@ -259,7 +260,8 @@ impl Recovery {
     /// Gives the disk order of a step, or skips to the next step that needs one.
     fn order_step(&mut self, cx: &mut RecoveryContext<'_, '_>, step: Step) {
         self.step = step;
-        let (directory, lane) = (cx.common.config.directory, cx.common.config.lane);
+        let directory = cx.common.config.directory;
+        let lane = cx.common.config.lane;
         let folder = name::folder(directory, lane);
 
         let order = match step {
@@ -386,7 +388,8 @@ impl Recovery {
 
     /// A part of a segment is in memory.
     fn on_part(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
-        let (position, part) = (self.reader.position(), self.reader.part(cx.io.memory));
+        let position = self.reader.position();
+        let part = self.reader.part(cx.io.memory);
         let Some(walker) = &mut self.walker else { unreachable!("a segment is being walked") };
         if let Step::Walk(_) = self.step {
             let commits = &mut self.survey.commits;
@@ -396,7 +399,8 @@ impl Recovery {
                 }
             });
         } else {
-            let (replay, partitions) = (&mut self.replay, &mut *cx.partitions);
+            let replay = &mut self.replay;
+            let partitions = &mut *cx.partitions;
             walker.feed(position, part, &mut |item| replay.on_item(partitions, &item));
             self.deliver_replays(cx);
         }

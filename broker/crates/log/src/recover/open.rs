@@ -33,9 +33,10 @@ impl Recovery {
 
         // A replica stores its promise in the manifest before it has a segment.
         let config = &cx.common.config;
-        let lists_nothing = match config.replicated {
-            true => self.manifest.newest_sequence().is_none(),
-            false => self.manifest == Manifest::default(),
+        let lists_nothing = if config.replicated {
+            self.manifest.newest_sequence().is_none()
+        } else {
+            self.manifest == Manifest::default()
         };
         if config.must_exist && self.segments.is_empty() && lists_nothing {
             self.manifest = Manifest::of_vanished_log();
@@ -97,6 +98,7 @@ impl Recovery {
         self.reader.on_success();
         let segment = &mut self.segments[at];
         let trailer = Trailer::decode(self.reader.part(cx.io.memory), segment.file_bytes);
+        // A reused file may still end with the trailer of its former segment.
         segment.trailer = trailer.filter(|trailer| {
             trailer.sequence == segment.sequence && trailer.nonce == segment.nonce()
         });

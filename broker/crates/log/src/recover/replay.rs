@@ -138,11 +138,10 @@ impl Recovery {
             segment.seal(index, IndexLocation::MemoryForGood)
         });
 
-        let (next_lsn, accepted) = (self.decision.next_lsn, self.report.accepted);
-        self.report.epoch = match config.replicated {
-            true => epochs.last(),
-            false => Epoch(self.epoch_seen + 1),
-        };
+        let next_lsn = self.decision.next_lsn;
+        let accepted = self.report.accepted;
+        self.report.epoch =
+            if config.replicated { epochs.last() } else { Epoch(self.epoch_seen + 1) };
         self.report.writable = true;
 
         // An earlier truncation may have dropped acknowledged entries. That bound holds until the log has grown past

@@ -108,9 +108,10 @@ impl Recovery {
             return cx.common.fail(LogFailure::Recovery);
         }
         let bounds = self.header_bounds();
-        self.decision = match is_replicated {
-            true => self.decide_replica(&bounds),
-            false => decide(&bounds, &self.survey.commits),
+        self.decision = if is_replicated {
+            self.decide_replica(&bounds)
+        } else {
+            decide(&bounds, &self.survey.commits)
         };
         self.decide_loss(is_replicated);
 

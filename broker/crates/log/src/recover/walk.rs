@@ -4,6 +4,10 @@
 //! At a block boundary the walker looks for a commit header with this segment's nonce and its own position. Without
 //! one, it checks whether the expected entry follows a damaged header. Else it tries the next block, since intact
 //! commits may follow a torn one after a power cut.
+//!
+//! The walker is in one of three places: between commits (`seek`), in front of an entry's header
+//! (`in_commit`), or inside its body (`in_body`). Each of these functions returns false if it needs
+//! the next piece.
 
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_base::planted::{Bug, is_planted};
@@ -280,6 +284,8 @@ impl Walker {
             return false;
         }
 
+        // Without a usable header, the place of the next entry is unknown. The rest of the commit
+        // is lost then.
         let fits = |header: &EntryHeader| {
             self.position + header.entry_bytes() as u64 <= current.limit
                 && header.epoch.0 >= current.found.epoch_last
@@ -396,6 +402,7 @@ impl Walker {
                 found.end_position = blocks(end);
             }
             None => {
+                // Without a header, the commit ends with its last readable entry.
                 found.end_lsn = current.next_lsn;
                 found.end_position = blocks(self.position).max(found.position + BLOCK);
             }

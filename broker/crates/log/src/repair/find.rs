@@ -54,6 +54,7 @@ impl GapFinder {
         }
 
         let is_next = commit.first_lsn == self.next;
+        // The LSNs jump, so the missing entries lay between the last intact commit and this one.
         if commit.first_lsn > self.next && (commit.is_whole() || commit.header.is_some()) {
             // Even a local entry tells the epoch here: it has that of the entry in front of it.
             self.epoch_after = (commit.epoch_first > 0).then_some(commit.epoch_first);
@@ -64,6 +65,7 @@ impl GapFinder {
             self.next = self.end;
             return;
         }
+        // The commit is stale, or has no header to prove its place. A later one ends the range.
         if !is_next {
             return;
         }
@@ -94,7 +96,8 @@ impl GapFinder {
     /// The walk has reached the end of the segment. Entries that were not found are missing.
     pub fn on_end(&mut self) {
         if !self.is_done() {
-            let (end, position) = (self.end, self.end_position);
+            let end = self.end;
+            let position = self.end_position;
             self.miss(end, position, false);
         }
     }

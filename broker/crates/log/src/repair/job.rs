@@ -109,7 +109,8 @@ impl Repair {
         let bytes = if range.is_closed { range.room } else { range.room.min(TAIL_BYTES) };
         let known = self.finder.epoch().map(|epoch| Epochs::of_one(Epoch(epoch)));
         let epochs = self.target.epochs.clone().or(known);
-        let (position, has_header) = (range.position, range.header.is_some());
+        let position = range.position;
+        let has_header = range.header.is_some();
 
         // The first commit of a segment contains a checkpoint of this replica, which no other one can supply. And an
         // entry can only be verified by the commit's digest or its epoch.
@@ -132,7 +133,8 @@ impl Repair {
         self.stage = Stage::Writing;
         let slot = cx.io.memory.allocate(BLOCK_BYTES);
         cx.io.memory.bytes_mut(slot)[..BLOCK_BYTES].fill(0);
-        let (file, len) = (self.target.file, BLOCK_BYTES as u32);
+        let file = self.target.file;
+        let len = BLOCK_BYTES as u32;
         cx.common.order(cx.io, Purpose::Repair, DiskOrder::Write { file, position, slot, len });
     }
 

@@ -247,7 +247,8 @@ impl Repair {
             target[..len].copy_from_slice(&source[..len]);
             memory.release(new);
         }
-        (self.new, self.new_bytes) = (Some(larger), bytes);
+        self.new = Some(larger);
+        self.new_bytes = bytes;
         larger
     }
 }

@@ -60,7 +60,7 @@ pub enum Salvaged<'a> {
 /// A damaged range that is being rebuilt.
 #[derive(Debug)]
 pub struct Rebuild {
-    pub range: DamagedRange,
+    range: DamagedRange,
     /// Expected epoch of each entry, if known.
     epochs: Option<Epochs>,
     /// Where the next entry is expected in the old bytes, and where it goes in the new ones.
@@ -143,16 +143,17 @@ impl Rebuild {
 
             let body_start = at + ENTRY_HEADER_BYTES;
             let body = old.get(body_start..body_start + header.body_len as usize);
+            // All gap entries have the same body, so a damaged one needs no copy.
             let body = if header.kind == EntryKind::Gap { Some(&GAP_BODY[..]) } else { body };
             let is_sound = |body: &&[u8]| header.check_body(body).is_ok() || header.is_lost(body);
             self.source = at;
             let Some(body) = body.filter(is_sound) else {
                 if header.is_local() || header.lsn >= self.range.void_from {
                     // No other replica has this entry, and its content is repeated elsewhere or void.
-                    match self.mark_lost(&header, new) {
-                        true => continue,
-                        false => return Next::Wrong,
+                    if !self.mark_lost(&header, new) {
+                        return Next::Wrong;
                     }
+                    continue;
                 }
                 return Next::EntryMissing { lsn: header.lsn, header: Some(header) };
             };
@@ -200,9 +201,10 @@ impl Rebuild {
         lsn: Lsn,
     ) -> Option<Salvaged<'a>> {
         let is_put = lsn < self.next && self.range.first <= lsn;
-        let mut rest = match is_put {
-            true => new.get(COMMIT_HEADER_BYTES..self.target)?,
-            false => old.get(COMMIT_HEADER_BYTES..)?,
+        let mut rest = if is_put {
+            new.get(COMMIT_HEADER_BYTES..self.target)?
+        } else {
+            old.get(COMMIT_HEADER_BYTES..)?
         };
         loop {
             let header = EntryHeader::decode(rest).ok()?;
@@ -248,6 +250,7 @@ impl Rebuild {
     fn put(&mut self, header: &EntryHeader, body: &[u8], new: &mut [u8]) -> bool {
         let bytes = header.entry_bytes();
         let end = self.target + bytes;
+        // The new commit must not reach into the intact one behind it.
         let room = match &self.range.header {
             Some(header) => header.length as usize,
             None => self.range.room as usize,
@@ -255,11 +258,14 @@ impl Rebuild {
         let Some(target) = new.get_mut(self.target..end).filter(|_| end <= room) else {
             return false;
         };
+
         let encoded = header.encode();
         let (head, rest) = target.split_at_mut(ENTRY_HEADER_BYTES);
         head.copy_from_slice(&encoded);
         rest.fill(0);
         rest[..body.len()].copy_from_slice(body);
+
+        // The commit's digest covers the checksum of each entry's header.
         self.digest.update(&encoded[4..8]);
         self.source += bytes;
         self.target = end;

@@ -39,12 +39,16 @@ impl LaneClock {
     /// Returns the lane's time. It differs from the wall time exactly if a jump has to be recorded. `last`: append time
     /// of the last entry, 0 if there is none.
     pub fn read(&mut self, now: Now, last: i64) -> i64 {
-        let (wall, monotonic) = (now.wall.0, monotonic_ms(now));
+        let wall = now.wall.0;
+        let monotonic = monotonic_ms(now);
+        // The monotonic clock says which time to expect. After a start, only the last entry can.
         let expected = match self.offset_ms {
             Some(offset) => monotonic.saturating_add(offset),
             None if last == 0 || (0..DOWNTIME_MS_MAX).contains(&wall.saturating_sub(last)) => wall,
             None => last,
         };
+
+        // Drift is followed at once, so that it never adds up to a jump.
         let time = if wall.abs_diff(expected) <= DRIFT_MS_MAX { wall } else { expected };
         self.offset_ms = Some(time.saturating_sub(monotonic));
         time
@@ -76,9 +80,12 @@ fn jumps_back(steps: &[ClockStep]) -> impl Iterator<Item = (Lsn, i64)> {
 
 /// Upper bound of the time at which an entry with this `append_time` was appended, by the clock that shows `now`.
 pub fn corrected_time(steps: &[ClockStep], lsn: Lsn, append_time: i64, now: i64) -> i64 {
+    // If the clock has since jumped forward in sum, the entry's time moves with it.
     let later = &steps[steps.partition_point(|step| step.lsn <= lsn.0)..];
     let jump_ms = later.iter().fold(0i64, |sum, step| sum.saturating_add(step.jump_ms));
     let time = append_time.saturating_add(jump_ms.max(0));
+
+    // A time in the future means that the clock has jumped back. The entry is older than that jump.
     if time <= now { time } else { jumps_back(later).map(|(_, at)| at).fold(time, i64::min) }
 }
 

@@ -70,7 +70,8 @@ impl Pace {
 
     /// Lets the shard do other work before the next step.
     pub fn back_off(&mut self, now: Monotonic) {
-        (self.began_at, self.resume_at) = (None, now + Nanos::from_millis(1));
+        self.began_at = None;
+        self.resume_at = now + Nanos::from_millis(1);
     }
 }
 

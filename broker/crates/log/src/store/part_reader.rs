@@ -48,7 +48,8 @@ impl PartReader {
         bytes: u64,
         room: u64,
     ) -> DiskOrder {
-        (self.position, self.bytes) = (position, bytes);
+        self.position = position;
+        self.bytes = bytes;
         let slot = match self.slot.filter(|_| self.slot_bytes >= bytes) {
             Some(slot) => slot,
             None => {

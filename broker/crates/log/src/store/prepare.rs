@@ -262,7 +262,8 @@ impl Preparer {
         self.next.sequence = sequence;
         self.bytes_wanted = bytes_wanted;
         self.bytes_least = bytes_least.min(bytes_wanted);
-        (self.reserve_requested, self.reserve) = (false, ReserveRequest::default());
+        self.reserve_requested = false;
+        self.reserve = ReserveRequest::default();
         self.stage = Stage::Begin(Monotonic(0));
     }
 
@@ -319,7 +320,8 @@ impl Preparer {
         new_file: impl FnOnce() -> FileId,
     ) -> Option<DiskOrder> {
         let config = cx.config;
-        let (directory, lane) = (config.directory, config.lane);
+        let directory = config.directory;
+        let lane = config.lane;
 
         if let Stage::Begin(until) = self.stage {
             if cx.now < until {
@@ -437,9 +439,10 @@ impl Preparer {
             (Stage::RemoveLeftover, _) => self.stage = Stage::Create,
             (Stage::AskSpace, _) => {
                 let may_create = self.choose_size(config, is_start, done);
-                self.stage = match may_create {
-                    true => Stage::Create,
-                    false => Stage::Begin(self.on_full(counters, now)),
+                self.stage = if may_create {
+                    Stage::Create
+                } else {
+                    Stage::Begin(self.on_full(counters, now))
                 };
             }
             // A lack of space or of file descriptors may pass. So the log does not fail, and tries again later.
@@ -492,7 +495,8 @@ impl Preparer {
             return true;
         }
 
-        let (bytes, reserve) = (self.next.file_bytes, self.reserve);
+        let bytes = self.next.file_bytes;
+        let reserve = self.reserve;
         let kept_free = if is_start {
             // The first segment after a start may use whatever is free. Without it, no space is ever freed.
             0

@@ -126,6 +126,8 @@ impl ActiveSegment {
         self.points.len() >= POINTS_FULL
     }
 
+    /// Marks the [`ActivePart`]s of this segment. Those of the previous one become void without a
+    /// visit to each partition.
     fn stamp(&self) -> u64 {
         self.sequence + 1
     }
@@ -202,6 +204,7 @@ impl ActiveSegment {
             self.points.push(ChainedPoint { point, previous });
         }
 
+        // The batch extends the partition's part, and its latest point.
         state.bytes += entry.bytes;
         state.bytes_since_point += entry.bytes;
         state.next_offset = entry.next;
@@ -257,6 +260,7 @@ impl ActiveSegment {
             epochs: epochs.images(),
         };
 
+        // The points were collected in the order of the file. The index groups them by partition.
         for at in &self.touched {
             let partition = &partitions.list[*at as usize];
             let state = partition.active;

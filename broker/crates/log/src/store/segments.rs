@@ -123,8 +123,8 @@ impl Segments {
         &'a self,
         partition: &Partition,
     ) -> impl Iterator<Item = (&'a SealedSegment, &'a Part)> + use<'a> {
-        let (id, indexes) =
-            (partition.id, self.indexes_of(&(partition.expiry.first_sequence..=u64::MAX)));
+        let id = partition.id;
+        let indexes = self.indexes_of(&(partition.expiry.first_sequence..=u64::MAX));
         self.sealed.range(indexes).filter_map(move |sealed| Some((sealed, sealed.find(id)?)))
     }
 

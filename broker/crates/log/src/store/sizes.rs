@@ -33,7 +33,8 @@ impl<'a> SegmentSizes<'a> {
         tail: &Tail,
     ) -> Self {
         let owner_bytes = producers.owner_bytes();
-        let (partitions, producers) = (partitions.live_count(), producers.len());
+        let partitions = partitions.live_count();
+        let producers = producers.len();
         Self {
             config,
             partitions,
@@ -63,7 +64,8 @@ impl<'a> SegmentSizes<'a> {
 
     /// Size of a segment for one entry of `bytes` and the log's own entries.
     pub fn with_entry(&self, bytes: usize) -> u64 {
-        let (epochs, checkpoint) = (self.epochs + 16, self.checkpoint_bytes());
+        let epochs = self.epochs + 16;
+        let checkpoint = self.checkpoint_bytes();
         // The checkpoint may share its commit or fill one. An epoch start follows it.
         let first = COMMIT_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
         let log_start = COMMIT_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);

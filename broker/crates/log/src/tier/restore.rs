@@ -92,10 +92,12 @@ impl LaneRestore {
         let mut state = checkpoint::decode(&body).ok_or_else(damaged)?;
         state.partitions.sort_by_key(|partition| partition.partition);
 
+        // The history is not copied, so all of it counts as evicted.
         let tier = state.upkeep.tier.take().filter(|tier| tier.root == Some(point.root));
         let mut tier = Arc::unwrap_or_clone(tier.ok_or_else(damaged)?);
         tier.partitions.values_mut().for_each(|listed| listed.local_start = listed.history_end);
 
+        // The log begins with the oldest epoch that the state knows, since each gap needs an epoch.
         let mut epochs = Epochs::default();
         epochs.load(&state.epochs);
         let is_below_cut = |epoch: &checkpoint::EpochImage| epoch.first_lsn < tier.uploaded_end.0;
@@ -122,7 +124,8 @@ impl LaneRestore {
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, PartitionBounds)> {
         let existing = self.state.partitions.iter().filter(|partition| partition.deleted == 0);
         existing.map(|partition| {
-            let (log_start, end) = (Offset(partition.log_start), Offset(partition.next_offset));
+            let log_start = Offset(partition.log_start);
+            let end = Offset(partition.next_offset);
             (
                 PartitionId(partition.partition),
                 PartitionBounds { log_start, next_offset: end, committed_end: end },
@@ -161,6 +164,7 @@ impl LaneRestore {
                     );
                 };
                 pack.read_all(&self.bucket, self.folder, &extents, collect).await?;
+                // A pack is sorted by partition, but a segment by LSN.
                 batches.sort_by_key(|(header, _)| header.lsn);
 
                 for (header, entry) in batches {
@@ -174,6 +178,8 @@ impl LaneRestore {
                         continue;
                     }
 
+                    // The object comes from outside, and the output relies on ascending LSNs in
+                    // known epochs.
                     let is_in_place = last_lsn.replace(header.lsn) < Some(header.lsn)
                         && header.lsn < self.tier.uploaded_end
                         && self.epochs.of(header.lsn) == Some(header.epoch);
@@ -256,7 +262,8 @@ impl LaneRestore {
 
         // The backup has brought back values that the lane had purged. Their tombstones must outlast them again.
         for point in &mut state.upkeep.compactions {
-            (point.tombstone_end, point.tombstones) = (0, Tombstones::None);
+            point.tombstone_end = 0;
+            point.tombstones = Tombstones::None;
         }
 
         self.push(
@@ -276,7 +283,9 @@ impl LaneRestore {
         end: Lsn,
         states: Vec<PartitionImage>,
     ) -> RestoredFile {
-        let (lane, sequence, nonce) = (self.folder.lane, self.sequence, self.random.next_u64());
+        let lane = self.folder.lane;
+        let sequence = self.sequence;
+        let nonce = self.random.next_u64();
         let segment = ActiveSegment::new(sequence, FileId(0), 0, nonce, self.first_lsn);
         let mut output = Output::new(memory, lane, segment, self.epochs.below(end));
         for (header, body) in std::mem::take(&mut self.pending) {
@@ -325,7 +334,9 @@ impl LaneRestore {
         };
         header.write_blocks(&mut content);
 
-        (self.first_lsn, self.sequence, self.pending_bytes) = (end, sequence + 1, 0);
+        self.first_lsn = end;
+        self.sequence = sequence + 1;
+        self.pending_bytes = 0;
         RestoredFile { path: name::segment(DirectoryId(0), lane, sequence).path, content }
     }
 }
@@ -344,7 +355,8 @@ fn is_purged(
         return false;
     };
 
-    let (producer, offset) = (batch.producer_id, header.base_offset);
+    let producer = batch.producer_id;
+    let offset = header.base_offset;
     let at = aborted.partition_point(|range| (range.producer, range.last) < (producer, offset));
     let range = aborted.get(at).filter(|range| range.contains(producer, offset));
     range.is_some_and(|range| !known.contains(&(header.partition, range.last)))

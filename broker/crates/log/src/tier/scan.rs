@@ -234,7 +234,8 @@ impl Scan {
     }
 
     fn put_full_pack(&mut self, pack_bytes: usize) {
-        let (history, backup) = (&self.history.open, &self.backup.open);
+        let history = &self.history.open;
+        let backup = &self.backup.open;
         let is_memory_full = history.bytes() + backup.bytes() >= pack_bytes;
 
         // The two packs share one limit of memory, and the larger one makes room.
@@ -340,7 +341,8 @@ impl Scan {
         let dead_end = if keeps_all { Offset(0) } else { partition.log_start };
 
         let is_renewal = self.is_renewal();
-        let (listed, next) = (self.image.partition(partition.id), header.next_offset());
+        let listed = self.image.partition(partition.id);
+        let next = header.next_offset();
         // A renewal replaces the backup, so for it only the history counts as uploaded.
         let uploaded_end = if is_renewal { listed.history_end } else { listed.end };
         if next <= dead_end.max(uploaded_end) {
@@ -349,9 +351,10 @@ impl Scan {
 
         // The history has no holes: it takes a batch only if it has all live ones before. After a change of the policy,
         // a renewal moves those of the backup there.
-        let follows_history = match is_renewal {
-            true => !listed.is_in_renewal,
-            false => listed.end <= listed.history_end.max(dead_end),
+        let follows_history = if is_renewal {
+            !listed.is_in_renewal
+        } else {
+            listed.end <= listed.history_end.max(dead_end)
         };
         let listed = self.image.partitions.entry(partition.id).or_default();
         listed.end = listed.end.max(next);
@@ -455,7 +458,8 @@ fn complete_renewal(image: &mut TierImage, root: &mut Root, now: Wall) {
 
     root.backup = std::mem::take(&mut root.next_backup);
     let bytes = pack_bytes(&root.backup);
-    let (generation, erased) = (renewal.generation, renewal.erased);
+    let generation = renewal.generation;
+    let erased = renewal.erased;
     image.backup = Backup { generation, erased, bytes, renewed_bytes: bytes, renewed_at: now };
 }
 

@@ -66,9 +66,10 @@ impl Log {
     /// The file whose loss this start has found, while it still matters: a lane with one copy has refused to start, or a
     /// replica has not copied the entries again yet.
     pub fn lost_file(&self) -> Option<LostFile> {
-        let is_replaced = match self.common.config.replicated {
-            true => self.lifecycle.is_running() && self.replica.unreplaced().is_none(),
-            false => self.lifecycle.is_recovered(),
+        let is_replaced = if self.common.config.replicated {
+            self.lifecycle.is_running() && self.replica.unreplaced().is_none()
+        } else {
+            self.lifecycle.is_recovered()
         };
         self.manifest.lost_file().filter(|_| !is_replaced)
     }

@@ -152,9 +152,10 @@ impl Log {
         }
         let is_closing = self.lifecycle.is_closing();
         let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
-        let given_up = match is_closing {
-            true => None,
-            false => self.damage.continue_repair(cx, &self.tail, |repair, _| repair.give_up()),
+        let given_up = if is_closing {
+            None
+        } else {
+            self.damage.continue_repair(cx, &self.tail, |repair, _| repair.give_up())
         };
         if given_up.is_none() {
             self.damage.abandon_repair(io.memory);

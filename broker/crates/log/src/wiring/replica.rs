@@ -83,8 +83,9 @@ impl Log {
         appended
     }
 
-    /// Up to this position the log is durable and readable without a gap. During a truncation, until
-    /// [`crate::LogEvent::Resumed`] or [`crate::LogEvent::Recovered`], this must not be used to answer a fence.
+    /// Up to this position the log is durable and readable without a gap. During a truncation,
+    /// until [`crate::LogEvent::Resumed`] or [`crate::LogEvent::Recovered`], this must not be used
+    /// to answer a fence.
     pub fn readable_end(&self) -> Position {
         self.tail.epochs.position_at(self.durable_from(Lsn(0)))
     }

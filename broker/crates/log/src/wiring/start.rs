@@ -61,7 +61,8 @@ impl Log {
         }
         match &mut self.recovery {
             Some(recovery) if is_loaded => {
-                let (common, partitions) = (&mut self.common, &mut self.partitions);
+                let common = &mut self.common;
+                let partitions = &mut self.partitions;
                 let manifest = self.manifest.content().clone();
                 recovery.start(&mut RecoveryContext { io, common, partitions }, manifest);
             }
@@ -75,7 +76,8 @@ impl Log {
             return;
         }
         let Some(recovery) = &mut self.recovery else { return };
-        let (common, partitions) = (&mut self.common, &mut self.partitions);
+        let common = &mut self.common;
+        let partitions = &mut self.partitions;
         let cx = &mut RecoveryContext { io, common, partitions };
         if let Err(failure) = recovery.on_done(cx, done) {
             return self.common.fail(failure);

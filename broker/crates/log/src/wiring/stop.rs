@@ -12,7 +12,8 @@ use crate::step::{Io, Phase};
 use crate::write::last_segment::LastSegment;
 
 impl Log {
-    /// Takes no more entries, makes the appended ones durable and closes the files. [`crate::LogEvent::Stopped`] follows.
+    /// Takes no more entries, makes the appended ones durable and closes the files.
+    /// [`crate::LogEvent::Stopped`] follows.
     pub fn stop(&mut self, io: &mut Io<'_>) {
         self.lifecycle.become_stopping();
         self.advance(io);

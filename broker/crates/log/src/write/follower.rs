@@ -156,8 +156,9 @@ impl Appender<'_> {
         if header.lsn != self.tail.next_lsn {
             return Err(CopyError::Lsn { expected: self.tail.next_lsn, found: header.lsn });
         }
-        let (last, accepted, found) =
-            (self.tail.epochs.last(), self.replica.accepted(), header.epoch);
+        let last = self.tail.epochs.last();
+        let accepted = self.replica.accepted();
+        let found = header.epoch;
         if found < last || found > accepted {
             return Err(CopyError::Epoch { last, accepted, found });
         }
@@ -173,7 +174,8 @@ impl Appender<'_> {
 
     /// Index of the batch's partition, which is added if it is new here.
     fn place_of_copy(&mut self, header: &EntryHeader) -> Result<u32, CopyError> {
-        let (partition, found) = (header.partition, header.base_offset);
+        let partition = header.partition;
+        let found = header.base_offset;
         let at = self.partitions.ensure_at(partition);
         let state = &self.partitions.list[at as usize];
         let expected = state.next_offset;

@@ -98,6 +98,7 @@ impl Writer {
 
     /// True if another commit may be written now.
     pub fn has_room(&self, config: &LogConfig) -> bool {
+        // A commit must not reach zeros in flight, which the disk might write after it.
         let end = self.begun().map_or(0, |commit| commit.position + commit.disk_bytes() as u64);
         self.pipeline.len() < config.commits_in_flight_max && self.zero_fill.allows_write_until(end)
     }

@@ -54,7 +54,8 @@ impl ZeroFill {
             return;
         }
         let len = STEP_BYTES.min(blocks(active.file_bytes / 4)).min(active.file_bytes - position);
-        (self.step_start, self.end) = (Some(position), position + len);
+        self.step_start = Some(position);
+        self.end = position + len;
         common.counters.bytes_fill += len;
         common.order(
             io,

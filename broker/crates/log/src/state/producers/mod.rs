@@ -1,5 +1,6 @@
-//! Deduplicates batches, as Kafka does for idempotent producers (KIP-98). For each producer and partition the log
-//! remembers the last five batches, and so recognizes one that is sent again.
+//! Deduplicates batches, as Kafka does for idempotent producers (KIP-98). For each producer and
+//! partition the log remembers the last five batches, and so recognizes one that is sent again.
+//! That memory is a *pair*.
 //!
 //! This state is a fold over the lane's batches in the order of LSNs. It is the same after a restart, after a
 //! truncation, and after the segments with those batches have expired, since the first entry of each segment carries it
@@ -212,7 +213,8 @@ impl Producers {
     /// Advances the clock to the append time of a batch.
     fn advance_clock(&mut self, append_time: i64) {
         let Some(last) = self.last_append else {
-            (self.last_append, self.now) = (Some(append_time), append_time);
+            self.last_append = Some(append_time);
+            self.now = append_time;
             return;
         };
         let passed = append_time.saturating_sub(last).max(0);
@@ -273,9 +275,10 @@ impl Producers {
         if !is_behind(batch.sequence, last.next()) {
             return DedupResult::Gap;
         }
-        match is_before_all(producer, batch.sequence) {
-            true => DedupResult::DuplicateForgotten,
-            false => DedupResult::Mismatch,
+        if is_before_all(producer, batch.sequence) {
+            DedupResult::DuplicateForgotten
+        } else {
+            DedupResult::Mismatch
         }
     }
 
@@ -351,7 +354,8 @@ impl Producers {
         self.by_age.touch(at);
     }
 
-    /// Evicts from a full table, for a new pair of `writer`.
+    /// Evicts from a full table, for a new pair of `writer`. A table with owners may exceed its
+    /// bound by an *overdraft*, so that one account does not take another one's recent pairs.
     fn make_room(&mut self, writer: &Account, transactions: &Transactions) {
         let has_owners = *writer != Account::Unknown || self.by_age.owners().name_bytes() > 0;
         let mut count_max = self.count_max;
@@ -367,6 +371,7 @@ impl Producers {
             count_max = with_overdraft(count_max);
         }
 
+        // The bound holds in any case, if need be at the cost of a pair with an open transaction.
         if self.len() >= count_max {
             self.evict_idle(self.len(), transactions, ByAge::oldest);
         }
@@ -539,9 +544,10 @@ fn deduplicate_previous(
     if former.sequence == last.next() || !is_behind(former.sequence, last.next()) {
         return DedupResult::New;
     }
-    match is_before_all(producer, former.sequence) {
-        true => DedupResult::DuplicateForgotten,
-        false => DedupResult::Mismatch,
+    if is_before_all(producer, former.sequence) {
+        DedupResult::DuplicateForgotten
+    } else {
+        DedupResult::Mismatch
     }
 }
 

@@ -181,7 +181,8 @@ impl Transactions {
 
     fn on_batch(&mut self, header: &EntryHeader, head: &[u8]) {
         let Ok(batch) = BatchHeader::decode(head) else { return };
-        let (partition, offset) = (header.partition, header.base_offset);
+        let partition = header.partition;
+        let offset = header.base_offset;
         let producer = ProducerEpoch { id: batch.producer_id, epoch: batch.producer_epoch };
 
         if batch.flags.is_control() {
@@ -239,8 +240,16 @@ impl Transactions {
     ) -> &mut LaneTransaction {
         self.unfinished.entry(producer.id).or_insert_with(|| {
             self.items.add(&owner, None, 1);
-            let (spans, states) = Default::default();
-            LaneTransaction { producer, number, deadline, outcome: None, spans, states, owner }
+
+            LaneTransaction {
+                producer,
+                number,
+                deadline,
+                outcome: None,
+                spans: Vec::new(),
+                states: Vec::new(),
+                owner,
+            }
         })
     }
 
