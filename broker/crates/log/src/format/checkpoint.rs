@@ -107,6 +107,8 @@ pub fn encode(image: &CheckpointImage) -> Vec<u8> {
         producers: image.producers.owners.clone(),
         transactions: image.transactions.owners(),
     };
+    // The oldest version that can hold the state is written, so that older brokers can still read
+    // it.
     if let Some(tier) = &image.upkeep.tier {
         body.extend_from_slice(&VERSION_WITH_TIER.to_le_bytes());
         put_section(&mut body, &image.transactions.encode());
@@ -163,6 +165,7 @@ pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
         _ => None,
     };
 
+    // rkyv needs aligned bytes, and the sections in front have any length.
     let mut bytes = AlignedVec::<16>::with_capacity(rest.len());
     bytes.extend_from_slice(rest);
     let mut image = rkyv::from_bytes::<CheckpointImage, rancor::Error>(&bytes).ok()?;

@@ -104,6 +104,7 @@ impl SegmentIndex {
     /// Checks the relations between fields, which bytecheck does not know. The footer has `point_count` points.
     fn is_sane(&self, file_bytes: u64, point_count: usize) -> bool {
         let sorted = self.partitions.is_sorted_by(|a, b| a.partition < b.partition);
+        // The points of each partition must follow those of the one before.
         let mut end = 0;
         let ranges = self.partitions.iter().all(|entry| {
             let is_adjacent = u64::from(entry.point_first) == end;
@@ -227,6 +228,7 @@ pub fn decode(trailer: &Trailer, image: &[u8], file_bytes: u64) -> Option<Segmen
     aligned.extend_from_slice(image);
     let index = rkyv::from_bytes::<SegmentIndex, rancor::Error>(&aligned).ok()?;
 
+    // There is one page for each partition, and the lane page. All but their checksums is points.
     let seal_bytes = pages::start_of(index.partitions.len() + 1, 0);
     let point_count = (trailer.pages_bytes as usize).checked_sub(seal_bytes)? / pages::POINT_BYTES;
     index.is_sane(file_bytes, point_count).then_some(index)

@@ -3,6 +3,10 @@
 //!
 //! The manifest may lag behind the log, but never claims more than the log has. All fields lie in the first sector of
 //! one block, so a torn write leaves the old manifest or the new one.
+//!
+//! It also repeats two epochs of the replica's *vote*, which is a file of its own. Like Raft's
+//! current term, the *promised* epoch bars older leaders. The *accepted* epoch is that of the
+//! latest leader that the log has followed.
 
 use std::ops::RangeInclusive;
 

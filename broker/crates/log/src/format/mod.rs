@@ -1,5 +1,26 @@
 //! Encodes and decodes the parts of a segment file, except for the entries (`corelog_protocol::entry`). Any bytes may
 //! be decoded: garbage gives `None` or an error, never a panic. `FORMAT.md` describes the layout.
+//!
+//! ```text
+//! a segment   │ segment header, twice │ commit │ commit │ … │ unused │ footer │
+//! a commit    │ commit header │ entry │ entry │ … │ zeros up to the end of the block │
+//! ```
+//! | word | meaning |
+//! | --- | --- |
+//! | block | 4 KiB, the unit of every read and write. |
+//! | sequence | The number of a segment. In `producers` it is Kafka's sequence number instead. |
+//! | nonce | A random number for each use of a file. It tells a segment's bytes from older ones in a reused file. |
+//! | local entry | An entry about one replica's own files, such as padding. It takes no LSN. |
+//! | gap | An entry that stands for entries which the cleaner has removed. |
+//! | void | Truncated, but still in its file. |
+//! | checkpoint | An entry with the whole state of the lane. A *lane checkpoint* is one that the leader replicates. |
+//! | image | A part of that state, or of an index, as plain data for encoding. |
+//! | point | An item of a segment's index: some neighboring batches of one partition. |
+//! | possible | Within the ranges that a broker writes. A checksum does not stop forged bytes, so decoders check this too. |
+//!
+//! Some images are encoded by the crate `rkyv`, whose *bytecheck* validates them. The others list
+//! their fields in `fields!` or `variants!` of `corelog_base::codec`. There `field(read, write)`
+//! names special functions for a field, and `if` adds a check for the decoder.
 
 pub mod checkpoint;
 pub mod commit_header;

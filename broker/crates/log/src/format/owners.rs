@@ -1,4 +1,16 @@
-//! The owners of producers and transactions in a checkpoint.
+//! The section of a checkpoint that says who has created each item in the tables of producers and
+//! transactions.
+//!
+//! The *owner* of an item is an [`Account`]: a user, an application without a login, or the broker
+//! itself (`Account::Reserve`). The log needs it to divide a full table fairly, and to keep users
+//! with the same producer id apart. A *pair* is an item in the table of producers: one producer id
+//! in one partition.
+//!
+//! Thousands of items share a few owners, so each name is stored once:
+//!
+//! ```text
+//! owners of the items   ann ann bob ann   ─►   accounts [ann, bob]   indexes [0, 0, 1, 0]
+//! ```
 
 use std::collections::BTreeMap;
 
@@ -21,7 +33,8 @@ pub struct OwnerList {
     indexes: Vec<u16>,
 }
 
-/// Names the owner of the pair that the next batch will create.
+/// Names the sender of this producer's next batch in this partition. A stored batch has no field
+/// for that, so the leader *announces* it in an entry before the batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PairOwner {
     pub partition: PartitionId,
@@ -33,9 +46,10 @@ pub struct PairOwner {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProducerOwners {
     pub pairs: OwnerList,
-    /// A checkpoint may lie between this announcement and its batch.
+    /// The latest announcement, if this checkpoint lies between it and its batch.
     pub announced: Option<PairOwner>,
-    /// The only principals that have lost pairs to evictions. Empty: any sender may have.
+    /// The users whose pairs a full table has dropped. Retries of other users are safe to append.
+    /// An empty list rules out no user.
     pub evicted: Vec<Account>,
 }
 
@@ -45,7 +59,8 @@ pub struct OwnersImage {
     pub transactions: OwnerList,
 }
 
-/// Upper bound for an encoded account, in bytes. The fixed bytes include the unknown one.
+/// Upper bound for an encoded account, in bytes. [`OWNERS_FIXED_BYTES`] includes
+/// `Account::Unknown`.
 pub fn name_bytes_bound(account: &Account) -> usize {
     const TAG_AND_ADDRESS_BYTES: usize = 32;
     match account {
@@ -67,6 +82,8 @@ impl OwnerList {
                 Some((account, index)) if account == owner => index,
                 _ => *positions.entry(owner).or_insert_with(|| {
                     list.accounts.push(owner.clone());
+                    // The index always fits: `Owners::can_name` limits a table to about 8,000
+                    // names.
                     u16::try_from(list.accounts.len() - 1).unwrap_or(u16::MAX)
                 }),
             };

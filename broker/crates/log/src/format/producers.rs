@@ -1,5 +1,9 @@
 //! The table of producers in a checkpoint, and the compact form in which a producer's batches are kept in memory too.
 //!
+//! A *pair* is one producer id in one partition, with its last five batches. By these the leader
+//! recognizes a retry, and answers with the first offset. The table is large, and is written into
+//! every segment. So most numbers are stored as small differences to their neighbors.
+//!
 //! ```text
 //! pair:   producer u64 | partition | producer epoch | latest | count of older batches u8 | older batches, newest first
 //! latest: offset | LSN* | epoch* | time* | sequence | records | crc u32      * less that of the pair before, zigzag
@@ -208,6 +212,7 @@ impl Pair {
     }
 }
 
+/// Maps 0, -1, 1, -2 to 0, 1, 2, 3, so that small negative numbers take few bytes too.
 fn zigzag(number: i64) -> u64 {
     (number << 1 ^ number >> 63) as u64
 }
@@ -226,7 +231,7 @@ fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*array)
 }
 
-/// Ranges of producer ids that contain all those which were evicted within about a day.
+/// Ranges of producer ids that contain all those which a full table has dropped within about a day.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct ForgottenImage {
     /// Append times of the first and of the latest forgotten batch.
@@ -318,6 +323,7 @@ fn pack<'a>(pairs: impl Iterator<Item = &'a Pair>, mut excess: usize) -> Vec<u8>
         base = pair.latest;
         let latest_end = out.len();
         pair.pack_older(&mut out);
+        // The older batches were written only to measure them. A count of 0 takes their place.
         if excess > 0 {
             excess = excess.saturating_sub(out.len() - latest_end - 1);
             out.truncate(latest_end);

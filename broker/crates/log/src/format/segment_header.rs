@@ -66,9 +66,9 @@ impl SegmentHeader {
         put(&mut bytes, 64, &self.durable_end.0.to_le_bytes());
         put(&mut bytes, 72, &self.epoch.0.to_le_bytes());
         put(&mut bytes, 80, &self.file_bytes.to_le_bytes());
-        let mark = self.unreplaced.unwrap_or_default();
-        put(&mut bytes, 88, &mark.epoch.0.to_le_bytes());
-        put(&mut bytes, 96, &mark.end.0.to_le_bytes());
+        let bound = self.unreplaced.unwrap_or_default();
+        put(&mut bytes, 88, &bound.epoch.0.to_le_bytes());
+        put(&mut bytes, 96, &bound.end.0.to_le_bytes());
         put(&mut bytes, 104, &self.replaces_through.map_or(0, |last| last + 1).to_le_bytes());
         put(&mut bytes, 112, &self.rewrites.to_le_bytes());
         let crc = crc32c(&bytes[..CRC_COVERED_BYTES]);
@@ -96,7 +96,7 @@ impl SegmentHeader {
             return Err(SegmentHeaderError::Version(version));
         }
         let supersedes = u64_at(bytes, 56);
-        let mark = Position { epoch: Epoch(u64_at(bytes, 88)), end: Lsn(u64_at(bytes, 96)) };
+        let bound = Position { epoch: Epoch(u64_at(bytes, 88)), end: Lsn(u64_at(bytes, 96)) };
         let low = u128::from(u64_at(bytes, 16));
         let high = u128::from(u64_at(bytes, 24));
         let header = Self {
@@ -109,7 +109,7 @@ impl SegmentHeader {
             is_from_snapshot: version == VERSION_FROM_SNAPSHOT,
             durable_end: Lsn(u64_at(bytes, 64)),
             epoch: Epoch(u64_at(bytes, 72)),
-            unreplaced: (mark != Position::default()).then_some(mark),
+            unreplaced: (bound != Position::default()).then_some(bound),
             file_bytes: u64_at(bytes, 80),
             replaces_through: u64_at(bytes, 104).checked_sub(1),
             rewrites: u32_at(bytes, 112),
@@ -119,8 +119,8 @@ impl SegmentHeader {
             && header
                 .replaces_through
                 .is_none_or(|last| (header.sequence..POSITION_MAX).contains(&last))
-            && mark.epoch.0 < POSITION_MAX
-            && (mark.end.0 <= POSITION_MAX || mark.end == Lsn(u64::MAX))
+            && bound.epoch.0 < POSITION_MAX
+            && (bound.end.0 <= POSITION_MAX || bound.end == Lsn(u64::MAX))
             && header.durable_end.0 <= POSITION_MAX
             && header.supersedes.is_none_or(|lsn| lsn.0 <= POSITION_MAX)
             && !(header.is_from_snapshot && header.supersedes.is_none());

@@ -1,5 +1,13 @@
 //! The part of a checkpoint that says what the bucket has of the lane. Only a lane checkpoint changes it, so that entry's
 //! commit is the moment from which an upload counts.
+//!
+//! Batches lie in the bucket in objects called *packs*. One more object, the *root*, leads to all
+//! packs of the lane. They form two sets. The *history* has the partitions whose records only
+//! expire, and which may therefore leave the disks. The *backup* has the others, such as compacted
+//! ones, and serves only a restore.
+//!
+//! A *generation* numbers the cluster's right to write to the bucket. An *erasure* is an operator's
+//! order to remove all bytes of deleted topics.
 
 use std::collections::BTreeMap;
 

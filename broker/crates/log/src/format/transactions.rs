@@ -1,4 +1,17 @@
 //! The body of a transaction entry, and the parts of a checkpoint that describe transactions.
+//!
+//! Take a transaction that writes to partition P, and commits a consumer's offset. A lane with both
+//! has these entries:
+//!
+//! ```text
+//! Join ─ batch in P ─ Enlist ─ the offset, pending ─ End ─ marker in P ─ the offset, final ─ Done
+//! ```
+//! As in Kafka, a *coordinator* decides the outcome, and a *marker* ends the transaction in a
+//! partition. The coordinator stores its decisions as records, its *journal*, in one partition of
+//! `__transactions`, its *home*.
+//!
+//! An *atomic write* is a transaction in one request to one lane, which needs no coordinator. The
+//! *owner* of a transaction is the user or application that has begun it.
 
 use std::ops::Range;
 
@@ -36,18 +49,22 @@ pub enum TransactionNumber {
 pub enum TransactionEntry {
     /// The lane takes part from here on. `deadline` is when the coordinator will abort.
     Join { producer: ProducerEpoch, number: TransactionNumber, deadline: Wall, owner: Account },
-    /// The transaction may stage offsets or acceptances in this partition of groups or queues.
+    /// The transaction also commits offsets of a consumer group, or finishes jobs of a queue.
+    /// `state` is the partition that stores that group or queue.
     Enlist { producer: ProducerId, state: PartitionId },
-    /// The outcome. `decided_end` is the journal offset behind the coordinator's decision, and 0 for an atomic write.
+    /// The outcome. `decided_end` is the journal offset behind the coordinator's decision, and 0
+    /// for an atomic write. By it the lane recognizes late messages of transactions that are over.
     End {
         producer: ProducerId,
         number: TransactionNumber,
         outcome: TransactionOutcome,
         decided_end: Offset,
     },
-    /// All markers and journal records of the transaction lie before this entry.
+    /// The outcome is written to all partitions, including the enlisted ones. The lane forgets the
+    /// transaction.
     Done { producer: ProducerId },
-    /// The pair begins again with the next batch, which need not be transactional.
+    /// No step of a transaction: it only shares this kind of entry. Names the sender of an
+    /// idempotent producer's next batch.
     Owner(PairOwner),
 }
 
@@ -76,7 +93,9 @@ pub struct AtomicOutcome {
     pub owner: Account,
 }
 
-/// An aborted range. In this order, the ranges of a producer in a partition are neighbors, sorted by their markers.
+/// The offsets from the `first` record of an aborted transaction to its marker, `last`. Readers
+/// skip the producer's batches there. With the fields in this order, the ranges of a producer in a
+/// partition are neighbors, sorted by their markers.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct StoredRange {
     pub partition: PartitionId,
@@ -91,7 +110,7 @@ pub struct StoredRange {
 pub struct TransactionsImage {
     pub unfinished: Vec<LaneTransaction>,
     pub aborted: Vec<StoredRange>,
-    /// By home: the highest `decided_end` of any `End`.
+    /// For each coordinator, by the number of its home: the highest `decided_end` of any `End`.
     pub decided_ends: Vec<(u32, Offset)>,
     pub atomic_outcomes: Vec<(ProducerId, AtomicOutcome)>,
 }
@@ -147,6 +166,8 @@ impl TransactionsImage {
     }
 }
 
+/// With [`skip`], leaves an owner out of this section. [`TransactionsImage::with_owners`] fills it
+/// in.
 fn unknown(_: &mut Reader<'_>) -> Result<Account, DecodeError> {
     Ok(Account::Unknown)
 }

@@ -1,4 +1,8 @@
 //! The part of a checkpoint that only a lane checkpoint changes: the leader's decisions about time, compaction and the bucket.
+//!
+//! Each replica cleans its own files, and these decisions make all of them remove the same records.
+//! In a *round* of compaction, each replica searches a partition for *superseded* records: those
+//! with a later record of the same key. A *tombstone* is a record that deletes its key.
 
 use std::sync::Arc;
 

@@ -7,6 +7,9 @@
 //! - After a jump back, an entry with a time in the future counts as appended at the jump.
 //!
 //! Both rules err towards keeping records, since the lane cannot know which of two times was right.
+//!
+//! Take an entry from 10:00, and a clock that jumps from 10:05 to 12:05. The entry's *corrected
+//! time* is 12:00, so it is still five minutes old.
 
 use std::ops::Range;
 

@@ -15,6 +15,11 @@
 //! | image | A part of the state, in the form that a checkpoint stores. |
 //! | checkpoint | An entry with the whole state. Each replica begins each segment with one of its own. |
 //! | lane checkpoint | A checkpoint that the leader appends and replicates. It also has the leader's decisions about compaction, the clock and the bucket. |
+//! | account | The party behind a request: a user, the broker itself, or an application without a login. The first two are *principals*: a login has proved them. |
+//! | tenant | The part of an account that a client cannot choose: the user, or else its address. |
+//! | owner | The account that has created an item in the table of producers or of transactions. Two different principals are *foreign* to each other. |
+//! | pair | An item in the table of producers: one producer id in one partition, with its last batches. |
+//! | evict | In these two tables: to drop an item because the table is full. For records: to leave them to the bucket. |
 //! | `at` | The index of a partition in [`partitions::Partitions`]. |
 //!
 //! Read `tail` and `partitions` first.

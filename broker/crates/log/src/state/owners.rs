@@ -1,7 +1,8 @@
 //! [`Owners`]: counts the items in one table of a lane by account.
 //!
-//! The *owner* of an item is the account whose write has created it. Unlike a shard's ledgers, these counts follow from
-//! the log alone. So all replicas have the same ones, also after a restart.
+//! The *owner* of an item is the account whose write has created it. An account is a user, or an
+//! application at an address. All applications at one address form one *tenant*. These counts
+//! follow from the log alone. So all replicas have the same ones, also after a restart.
 
 use std::collections::BTreeMap;
 
@@ -64,11 +65,16 @@ impl Owners {
     ///
     /// That is the writer itself, unless another account holds more than twice as much, and so has only borrowed its excess.
     /// Tenants are compared first, so that more client ids displace no more.
+    ///
+    /// If Ann holds 700 items and Bob 300, a new item of Bob's displaces one of Ann's. At 600 and
+    /// 400, it displaces his own.
     pub fn displaced_by(&self, writer: &Account) -> Account {
         let own_tenant = writer.tenant();
         let tenant = much_larger(self.tenants.iter(), self.held_by_tenant(&own_tenant));
         let own_count = if tenant.is_some() { 0 } else { self.held_by(writer) };
 
+        // A user is a tenant with one account. At an address, the same rule chooses among its
+        // applications.
         let address = match tenant.unwrap_or(&own_tenant) {
             Tenant::Whole(account) => return account.clone(),
             address @ Tenant::Address(_) => address,

@@ -6,6 +6,10 @@
 //! | order | A request to the disk. Its completion arrives in a later step, and its [`Purpose`] says for which part. |
 //! | event | A message from the log to its shard: [`LogEvent`]. |
 //! | slot, piece | A buffer from the shard's pool, with a count of references; and a range of bytes in it. |
+//! | commit, segment | Entries that are written together, and one file of the log. |
+//! | reserve | Free disk space that new records must leave, so that the log can still free space. |
+//! | cleaner, scrub | Background work that removes dead entries, and that verifies checksums. |
+//! | bucket | The object store with a copy of the lane. `tier/mod.rs` defines its words. |
 //! | tick | A look for background work, normally once a second. Also the unit of most delays. |
 
 mod common;

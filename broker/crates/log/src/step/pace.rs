@@ -1,11 +1,15 @@
 //! The pace of background work: as fast as the disk while the lane is idle, and a share of the time while it takes appends.
+//!
+//! The work goes in *bursts*, such as one read or write, and asks [`Pace::admit`] before each. If a
+//! burst of low priority took 1 ms, a pause of 7 ms follows. So the work takes an eighth of the
+//! time.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
 
 use super::config::LogConfig;
 
-/// Longest pause after one step, however slow that was.
+/// Longest pause after one burst, however slow that was.
 const PAUSE_MAX: Nanos = Nanos::from_millis(10);
 /// Ticks after which waiting work is overdue. Far below the 5 minutes of I16.
 const OVERDUE_TICKS: u64 = 30;
@@ -32,11 +36,11 @@ impl Priority {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pace {
-    /// Start of the step in progress.
+    /// Start of the burst in progress.
     began_at: Option<Monotonic>,
-    /// Earliest start of the next step.
+    /// Earliest start of the next burst.
     resume_at: Monotonic,
-    /// End of the log at the last step.
+    /// End of the log at the last burst.
     log_end: Lsn,
     busy_until: Monotonic,
 }
@@ -46,14 +50,14 @@ impl Pace {
         self.resume_at
     }
 
-    /// Ends the step in progress. True if the next one begins now.
+    /// Ends the burst in progress. True if the next one begins now.
     pub fn admit(&mut self, now: Monotonic, log_end: Lsn, priority: Priority) -> bool {
-        // A log that has grown since the last step has producers, which compete for the disk.
+        // A log that has grown since the last burst has producers, which compete for the disk.
         if std::mem::replace(&mut self.log_end, log_end) != log_end {
             self.busy_until = now + BUSY_FOR;
         }
 
-        // The pause is a multiple of the step's duration, so the share holds on any disk.
+        // The pause is a multiple of the burst's duration, so the share holds on any disk.
         if let Some(began_at) = self.began_at.take().filter(|_| now < self.busy_until) {
             let factor = match priority {
                 Priority::Low => 7,
@@ -68,7 +72,7 @@ impl Pace {
         self.began_at.is_some()
     }
 
-    /// Lets the shard do other work before the next step.
+    /// Lets the shard do other work before the next burst.
     pub fn back_off(&mut self, now: Monotonic) {
         self.began_at = None;
         self.resume_at = now + Nanos::from_millis(1);

@@ -1,5 +1,9 @@
 //! Eviction: the leader moves local starts in a lane checkpoint, and the cleaner of each replica frees the space as it
 //! does below a log start. A record leaves the disks only when a committed root lists it (I27).
+//!
+//! A partition's *local start* is its first offset on the disks. It moves past the partition's
+//! batches in a sealed segment when those are old enough, exceed the local size, or a disk is low.
+//! Consumers then read them from the bucket.
 
 use std::sync::Arc;
 

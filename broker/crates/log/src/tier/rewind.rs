@@ -1,4 +1,8 @@
 //! The first upload after an operator has accepted a loss of objects. `corelog_history::rewind` has the reason.
+//!
+//! The lost objects may have had records that the disks still have. The image lists those as
+//! uploaded, so eviction would delete their last copy. A *rewind* moves each affected partition's
+//! end in the history back, and later uploads store the records again.
 
 use std::sync::Arc;
 

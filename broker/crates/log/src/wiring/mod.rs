@@ -5,6 +5,16 @@
 //! borrows the owners that one kind of work needs, and mutably only those that it may change. This
 //! file builds them.
 //!
+//! | word | meaning |
+//! | --- | --- |
+//! | turn | The moment at which the shard has read all ready sockets, and lets its logs write. |
+//! | tick | A look for background work, normally once a second. |
+//! | dormant | Recovered and readable, but not writing until the replica knows its role. |
+//! | promised, accepted | The epoch below which a replica obeys no leader, and the highest one whose entries it may hold. |
+//! | lane checkpoint | A replicated entry with the lane's whole state. The cleaner works only below it. |
+//! | restore point, cut | A copy of the whole cluster in the bucket, and this lane's end in it. |
+//! | erasure | An operator's order to remove all bytes of deleted topics. |
+//!
 //! Read `events` first: it has the completions of the disk, and the work that follows every event.
 //! `start`, `tick` and `stop` have the other sequences.
 

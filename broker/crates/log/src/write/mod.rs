@@ -12,9 +12,12 @@
 //! | padding commit | A commit that is written only to attest earlier ones. |
 //! | local entry | An entry about this replica's own files. It takes no LSN, and followers do not copy it. |
 //!
-//! [`writer::Writer`] owns the commits. [`Appender`] puts entries into them: its own in `append`, a
-//! leader's in `follower`. Both first make `room`, which may `roll` to the next segment, or end in
-//! `refused`.
+//! [`writer::Writer`] owns the commits, and [`Appender`] puts entries into them. Its methods are in
+//! four files:
+//!
+//! - `append.rs` adds a new entry, and `follower.rs` copies one of the leader's.
+//! - `room.rs` finds the place for either, or refuses it.
+//! - `roll.rs` changes to the next segment when the active one is full.
 
 pub mod append;
 pub mod cache;

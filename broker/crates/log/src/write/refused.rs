@@ -1,4 +1,13 @@
-//! Appends that were refused for lack of room, and when their callers may try again.
+//! Appends that were refused, and when their callers may try again. The log keeps no refused entry.
+//! It only remembers to send [`crate::LogEvent::Room`].
+//!
+//! | error | cause | the caller | is told when |
+//! | --- | --- | --- | --- |
+//! | `Busy` | writes are in flight, or the next segment is being prepared | holds the request back | that is over, even if the disk turns out full |
+//! | `Full` | the disk has no space for the next segment | reports the error | a segment can take the entry |
+//!
+//! The *reserve* is free disk space that new records must leave. Other entries may use it, such as
+//! the state of consumer groups.
 
 use crate::step::{AppendError, Common};
 use crate::store::reserve::ReserveAccess;
@@ -12,9 +21,9 @@ enum WaitingFor {
     #[default]
     Nothing,
     /// An append was refused as `Busy`. A full disk ends this wait as well: the next attempt is refused as `Full`.
-    Room,
+    Writer,
     /// Every waiting append was refused as `Full`. Only a segment with room ends this wait.
-    Space,
+    DiskSpace,
 }
 
 #[derive(Debug, Default)]
@@ -30,8 +39,10 @@ pub struct RefusedAppends {
 enum Shortage {
     #[default]
     None,
-    /// Only state or padding, which have gone on in the reserve.
+    /// Only the state of groups and queues, or padding. These may use the reserve, so no producer
+    /// is affected yet.
     State,
+    /// Other entries too, such as the records of producers.
     Records,
 }
 
@@ -49,28 +60,30 @@ impl RefusedAppends {
         self.is_disk_full() || self.waiting_for != WaitingFor::Nothing
     }
 
-    /// Remembers that an append was refused, and returns the reason: `Full` or `Busy`. `has_room`: another commit may be
-    /// written.
+    /// Remembers that an append was refused, and returns the reason: `Full` or `Busy`.
+    /// `is_writer_ready`: another commit may be written.
     pub fn refuse(
         &mut self,
         common: &mut Common,
         segments: &Segments,
-        has_room: bool,
+        is_writer_ready: bool,
         access: ReserveAccess,
     ) -> AppendError {
         self.uses_reserve |= access.allows_new_segments();
-        if segments.preparer.is_full() && has_room {
+        // If the writer is busy, that may be the only cause: the entry may still fit the active
+        // segment.
+        if segments.preparer.is_full() && is_writer_ready {
             let is_state =
                 matches!(access, ReserveAccess::State | ReserveAccess::ActiveSegmentOnly);
             self.shortage =
                 self.shortage.max(if is_state { Shortage::State } else { Shortage::Records });
             // If an earlier append was refused as `Busy`, its caller still has to learn that the disk is full.
             if self.waiting_for == WaitingFor::Nothing {
-                self.waiting_for = WaitingFor::Space;
+                self.waiting_for = WaitingFor::DiskSpace;
             }
             return AppendError::Full;
         }
-        self.waiting_for = WaitingFor::Room;
+        self.waiting_for = WaitingFor::Writer;
         common.counters.appends_busy += 1;
         AppendError::Busy
     }
@@ -83,18 +96,24 @@ impl RefusedAppends {
     }
 
     /// True if the refused appends may be tried again now. They will succeed, or fail for another reason, which their
-    /// callers must learn. `has_room`: another commit may be written.
-    pub fn take_retry(&mut self, common: &Common, segments: &Segments, has_room: bool) -> bool {
+    /// callers must learn. `is_writer_ready`: another commit may be written.
+    pub fn take_retry(
+        &mut self,
+        common: &Common,
+        segments: &Segments,
+        is_writer_ready: bool,
+    ) -> bool {
         if segments.preparer.has_next() {
             self.shortage = Shortage::None;
         }
         let may_retry = match self.waiting_for {
             WaitingFor::Nothing => false,
+            // The next attempt tells the callers of the failure.
             _ if common.failure.is_some() => true,
-            WaitingFor::Room => {
-                has_room && (self.has_segment(segments) || segments.preparer.is_full())
+            WaitingFor::Writer => {
+                is_writer_ready && (self.has_segment(segments) || segments.preparer.is_full())
             }
-            WaitingFor::Space => has_room && self.has_segment(segments),
+            WaitingFor::DiskSpace => is_writer_ready && self.has_segment(segments),
         };
         if may_retry {
             self.waiting_for = WaitingFor::Nothing;

@@ -245,7 +245,7 @@ impl Writer {
     }
 
     pub fn on_zeros_done(&mut self, common: &mut Common, done: &DiskDone) {
-        self.zero_fill.on_step_done(common, done);
+        self.zero_fill.on_done(common, done);
     }
 
     /// Another segment has become the active one. Its first `written_bytes` need no zeros.

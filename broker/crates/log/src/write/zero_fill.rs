@@ -1,13 +1,15 @@
-//! Fills the active segment with zeros a little ahead of its commits, in *steps* of one write each. The writer asks for
-//! that only while its commits are small.
+//! Fills the active segment with zeros a little ahead of its commits, in *fills* of one write each.
+//! The writer asks for that only while its commits are small.
 //!
 //! ```text
-//! │ commits │ zeros, or room for a small commit │ step in flight │ only reserved │
+//! │ commits │ zeros, or room for a small commit │ fill in flight │ only allocated │
 //! ```
-//! A commit into zeros only overwrites (69 µs). A commit into reserved space has to convert the extent (157 µs).
-//! `broker/docs/internals/decisions/0002` has the measurements.
+//! A commit into zeros only overwrites (69 µs). A commit into space that is only allocated also
+//! makes the file system update its metadata (157 µs). `broker/docs/internals/decisions/0002` has
+//! the measurements.
 //!
-//! The disk may reorder writes in flight. So a commit that reaches the step waits for it, and so does a roll.
+//! The disk may reorder writes in flight. So a commit that reaches the fill waits for it, and so
+//! does a roll.
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder};
 
@@ -15,18 +17,18 @@ use crate::format::blocks;
 use crate::step::{Common, Io, LogFailure, Purpose};
 use crate::store::segment::ActiveSegment;
 
-/// Bytes of zeros written at once, but at most a quarter of the segment. All records that arrive during a step wait for
-/// it, so a step takes only about as long as a commit.
-const STEP_BYTES: u64 = 128 << 10;
-/// The next step begins when fewer bytes of zeros are left.
+/// Bytes of zeros written at once, but at most a quarter of the segment. All records that arrive
+/// during a fill wait for it, so a fill takes only about as long as a commit.
+const FILL_BYTES: u64 = 128 << 10;
+/// The next fill begins when fewer bytes of zeros are left.
 const AHEAD_BYTES_MIN: u64 = 256 << 10;
 
 #[derive(Debug, Default)]
 pub struct ZeroFill {
     /// File position up to which no further zeros are needed.
     end: u64,
-    /// File position at which the step in flight begins.
-    step_start: Option<u64>,
+    /// File position at which the fill in flight begins.
+    fill_start: Option<u64>,
 }
 
 impl ZeroFill {
@@ -36,7 +38,7 @@ impl ZeroFill {
         self.end = written_bytes;
     }
 
-    /// Orders the next step, if it is due. `open_bytes`: size of the open commit.
+    /// Orders the next fill, if it is due. `open_bytes`: size of the open commit.
     pub fn advance(
         &mut self,
         common: &mut Common,
@@ -44,8 +46,9 @@ impl ZeroFill {
         active: &ActiveSegment,
         open_bytes: usize,
     ) {
-        // A step begins behind the next small commit, which therefore need not wait. Also, a power cut may tear a sector
-        // of the step, and recovery takes a torn sector right behind the last commit for a lost commit.
+        // A fill begins behind the next small commit, which therefore need not wait. Also, a power
+        // cut may tear a sector of the fill, and recovery takes a torn sector right behind the last
+        // commit for a lost commit.
         let gap_bytes = blocks((open_bytes + common.config.fill_commit_bytes_max + 1) as u64);
         let position = self.end.max(active.position + gap_bytes);
         if self.is_in_flight()
@@ -53,8 +56,8 @@ impl ZeroFill {
         {
             return;
         }
-        let len = STEP_BYTES.min(blocks(active.file_bytes / 4)).min(active.file_bytes - position);
-        self.step_start = Some(position);
+        let len = FILL_BYTES.min(blocks(active.file_bytes / 4)).min(active.file_bytes - position);
+        self.fill_start = Some(position);
         self.end = position + len;
         common.counters.bytes_fill += len;
         common.order(
@@ -65,18 +68,19 @@ impl ZeroFill {
     }
 
     pub fn is_in_flight(&self) -> bool {
-        self.step_start.is_some()
+        self.fill_start.is_some()
     }
 
     /// Whether a commit that ends at this file position may be written now.
     pub fn allows_write_until(&self, end: u64) -> bool {
-        self.step_start.is_none_or(|start| end <= start)
+        self.fill_start.is_none_or(|start| end <= start)
     }
 
-    pub fn on_step_done(&mut self, common: &mut Common, done: &DiskDone) {
-        self.step_start = None;
+    pub fn on_done(&mut self, common: &mut Common, done: &DiskDone) {
+        self.fill_start = None;
         match done {
-            // The rest of the segment gets no zeros. They only make commits faster: the space itself is reserved.
+            // The rest of the segment gets no zeros. They only make commits faster: the space
+            // itself is allocated.
             DiskDone::Failed(DiskError::Full) => self.end = u64::MAX,
             DiskDone::Failed(_) => common.fail(LogFailure::Write),
             _ => {}

@@ -1,4 +1,8 @@
 //! [`ByAge`]: orders the slots of a table by their last use, in the whole table and for each owner.
+//!
+//! A *slot* is the index of an item in the table of producers, and its *owner* is the user or
+//! application that has created it. The first order finds the items that have been idle for a day.
+//! The second finds the item that an owner loses when the table is full.
 
 use std::collections::BTreeMap;
 
@@ -51,6 +55,8 @@ impl ByAge {
             self.links_of_owners.push(Links::default());
         }
 
+        // An owner's first slot needs a list. Lists never move, since slots refer to their
+        // positions.
         let position = *self.list_of_owner.entry(owner.clone()).or_insert_with(|| {
             let position = self.unused_lists.pop().unwrap_or_else(|| {
                 self.lists.push(OwnedList::default());
@@ -132,6 +138,7 @@ impl List {
     fn link(&mut self, links: &mut [Links], slot: u32) {
         let older = std::mem::replace(&mut self.newest, slot);
         links[slot as usize] = Links { older, newer: NONE };
+        // `NONE` lies outside of `links`, so it finds no neighbor.
         match links.get_mut(older as usize) {
             Some(before) => before.newer = slot,
             None => self.oldest = slot,

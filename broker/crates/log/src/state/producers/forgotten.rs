@@ -1,4 +1,6 @@
-//! Remembers which producers may have been evicted, in constant space.
+//! Remembers which producers may have been evicted, in constant space. To *evict* a producer is to
+//! drop it from the full table. Its retry would then look like a first batch, and be stored twice.
+//! So the leader asks here before it appends the retry of an unknown producer.
 //!
 //! A producer's id begins with the time at which it was drawn. So the evicted ids lie in a few ranges, and the id of a
 //! new producer lies outside of them. A range may contain ids that were never evicted, but no evicted id is missing. So
@@ -36,6 +38,8 @@ impl Forgotten {
         time: i64,
         idle_ms_max: i64,
     ) {
+        // The list of owners spares other users the doubt. It helps only if it is complete, so it
+        // is given up for an owner without a login, or for one too many.
         let are_owners_known = self.sets.is_empty() || !self.owners.is_empty();
         if are_owners_known && !self.owners.contains(owner) {
             if is_proved(owner) && self.owners.len() < OWNERS_MAX {
@@ -45,6 +49,7 @@ impl Forgotten {
             }
         }
 
+        // A set takes ids for one day. It can then expire while the second set takes the new ones.
         let is_over = |set: &ForgottenImage| set.first_time.saturating_add(idle_ms_max) < time;
         if self.sets.len() < 2 && self.sets.last().is_none_or(is_over) {
             let ranges = Vec::with_capacity(FORGOTTEN_RANGES_MAX + 1);

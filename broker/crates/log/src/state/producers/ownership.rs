@@ -3,6 +3,12 @@
 //! Every reader can learn a producer id. So each principal that writes with an id has its own pair in the partition, and
 //! cannot change or block the sequences of another one. A stored batch does not name its principal. The leader therefore
 //! *announces* the owner in an entry before the first batch of a pair, and before each batch of an id with several pairs.
+//!
+//! A *principal* is a user whom a login has proved. Take Ann and Bob, who both write with id 7:
+//!
+//! ```text
+//! Owner(ann) ─ Ann's batch ─ Ann's batch ─ Owner(bob) ─ Bob's batch ─ Owner(ann) ─ Ann's batch
+//! ```
 
 use corelog_base::account::Account;
 use corelog_base::producer::{is_foreign, is_proved};
@@ -90,9 +96,11 @@ impl Producers {
         let announced = self.announced_owner(batch);
         let is_shared = self.slots_of(batch.partition, batch.producer).any(|at| Some(at) != own);
         let is_needed = match own {
+            // Another principal uses the id too, so the id alone does not find the pair.
             _ if is_shared => announced != Some(owner),
             // The batch of the latest announcement may have been refused.
             Some(_) => announced.is_some_and(|announced| is_foreign(owner, announced)),
+            // The pair is new. The `Join` of a transaction may have named its owner already.
             None => self.owner_of_new(batch, transactions) != owner,
         };
         is_needed.then_some(owner)

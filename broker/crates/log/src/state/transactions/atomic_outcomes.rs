@@ -1,6 +1,10 @@
-//! [`AtomicOutcomes`]: the outcome of each producer's latest atomic write, for its retry.
+//! [`AtomicOutcomes`]: the outcome of each producer's latest atomic write, for its retry. An *atomic write* is a transaction in one request, and its *owner* is the user or application that has sent it.
 //!
 //! Clients draw their producer ids themselves. So each owner has its own outcome under an id, and cannot change another's.
+//!
+//! Outcomes never expire. A full table *evicts* one for each new one: `displaced_by` chooses the
+//! owner, and that owner loses its oldest outcome. Age is the *ordinal*, a count of the lane's
+//! atomic writes, so all replicas choose alike.
 
 use std::collections::BTreeMap;
 
@@ -70,6 +74,8 @@ impl AtomicOutcomes {
         self.remove(producer, owner);
 
         if self.len() >= COUNT_MAX {
+            // Entries from before owners were recorded name none. Their brokers evicted in bulk,
+            // and a replay must do the same.
             let has_owners = *owner != Account::Unknown || self.owners.name_bytes() > 0;
             let count = if has_owners { 1 } else { UNOWNED_EVICTED };
             let displaced = self.displaced_by(owner);
@@ -80,22 +86,28 @@ impl AtomicOutcomes {
         self.insert(producer, AtomicOutcome { number, outcome, ordinal, owner: owner.clone() });
     }
 
-    /// Outcomes never expire, so many departed clients can fill the table. A small tenant then displaces the oldest one.
+    /// The owner that loses an outcome for a new one of `writer`.
     fn displaced_by(&self, writer: &Account) -> Account {
+        // Normally that is a much larger owner, or else the writer itself.
         let displaced = self.owners.displaced_by(writer);
         if displaced != *writer || self.owners.held_by_tenant(&writer.tenant()) >= SMALL_COUNT {
             return displaced;
         }
 
+        // Many departed clients can fill the table, none of them large. A newcomer would then only
+        // ever displace itself, so it takes the oldest outcome of all.
         let oldest = self.by_age.keys().min_by_key(|(_, ordinal)| *ordinal);
         oldest.map_or(displaced, |(owner, _)| owner.clone())
     }
 
+    /// The outcomes under this id, except those of other logged-in users. Without a login, a
+    /// client's account changes with its address, so any outcome may be its own.
     fn visible_to<'a>(
         &'a self,
         producer: ProducerId,
         sender: &Account,
     ) -> impl Iterator<Item = &'a AtomicOutcome> {
+        // `Account::Unknown` sorts first.
         let from_producer = self.by_producer.range((producer, Account::Unknown)..);
         let of_producer = from_producer.take_while(move |((id, _), _)| *id == producer);
         of_producer
@@ -106,7 +118,8 @@ impl AtomicOutcomes {
     fn evict_oldest_of(&mut self, owner: &Account) {
         let Some((_, &producer)) = self.by_age.range((owner.clone(), 0)..).next() else { return };
 
-        // A producer may have changed its account. Its earlier outcome must go first, or it would pass for the latest.
+        // Take a producer with write 4 under its former address, and write 5 under this one. If
+        // only 4 stayed, a retry of 5 would look new. So the earliest outcome goes first.
         let earliest = self.visible_to(producer, owner).min_by_key(|latest| latest.ordinal);
         if let Some(owner) = earliest.map(|earliest| earliest.owner.clone()) {
             self.remove(producer, &owner);

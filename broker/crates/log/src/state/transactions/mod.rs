@@ -1,24 +1,31 @@
 //! The transactions of a lane: which are unfinished, which offsets are aborted, and where each partition is stable.
 //!
 //! ```text
-//! Join ─ batches, Enlist and journal records ─ End ─ a marker for each partition, journal records ─ Done
+//! Join ─ batches ─ End, with the outcome ─ a marker in each partition ─ Done
 //! ```
 //! Like the producers, this state is a fold over the lane's entries, and every checkpoint carries it. So a replica knows each
 //! outcome even if it has never seen the marker, which the cleaner may have removed.
 //!
-//! A *span* is the range of offsets from a transaction's first record in a partition to its latest
-//! one. After an abort it becomes an *aborted range*, by which readers skip those records.
+//! | word | meaning |
+//! | --- | --- |
+//! | coordinator, marker | As in Kafka: the shard that decides the outcome, and the batch that ends a transaction in a partition. |
+//! | journal, home | The records in which a coordinator stores its decisions, and their partition. |
+//! | atomic write | A transaction in one request to one lane. It needs no coordinator. |
+//! | enlisted partition | A partition that stores a consumer group or a queue which the transaction changes. |
+//! | span | The offsets from a transaction's first record in a partition to its latest one. |
+//! | aborted range | The span of an aborted transaction, up to its marker. Readers skip the producer's batches there. |
 //!
 //! This module only records. The shard decides when a transaction joins and ends (`shard/src/data/transactions/`).
 
 mod atomic_outcomes;
-mod queries;
+mod atomic_retry;
 mod shares;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use atomic_outcomes::AtomicOutcomes;
+pub use atomic_retry::AtomicHistory;
 use corelog_base::account::Account;
 use corelog_base::io::time::Wall;
 use corelog_base::planted::{Bug, is_planted};
@@ -26,11 +33,13 @@ use corelog_base::producer::ProducerEpoch;
 use corelog_protocol::batch::{BatchFlags, BatchHeader, TransactionOutcome};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId, ProducerId};
-use corelog_protocol::message::{AbortedRange, producer_home};
-pub use queries::AtomicHistory;
+use corelog_protocol::message::{
+    AbortedRange, PartitionProducer, TRANSACTION_PAGE_MAX, producer_home,
+};
 use shares::Items;
 
 use super::partitions::{Partition, Partitions};
+use super::producers::Producers;
 use crate::format::owners::OWNERS_FIXED_BYTES;
 use crate::format::transactions::{
     ITEM_BYTES, LaneTransaction, StoredRange, TransactionEntry, TransactionNumber,
@@ -410,5 +419,29 @@ impl Transactions {
                 self.items.add(&range.owner, Some(range.partition), ranges.len());
             }
         }
+    }
+
+    /// The producers of a partition. Those with an unfinished transaction come first, the oldest one first.
+    pub fn describe_producers(
+        &self,
+        table: &Producers,
+        partition: PartitionId,
+    ) -> Vec<PartitionProducer> {
+        let describe = |transaction: &LaneTransaction| {
+            let ProducerEpoch { id: producer, epoch } = transaction.producer;
+            let first_offset = transaction.first_offset(partition)?;
+            let last = table.describe(partition, producer..=producer).next().unwrap_or_default();
+            Some(PartitionProducer { producer, epoch, is_open: true, first_offset, ..last })
+        };
+        let mut producers: Vec<_> = self.unfinished().filter_map(describe).collect();
+        producers.sort_by_key(|producer| producer.first_offset);
+
+        let is_open = |id| {
+            self.get(id).is_some_and(|transaction| transaction.first_offset(partition).is_some())
+        };
+        let all = table.describe(partition, ProducerId(0)..=ProducerId::MAX);
+        producers.extend(all.filter(|known| !is_open(known.producer)).take(TRANSACTION_PAGE_MAX));
+        producers.truncate(TRANSACTION_PAGE_MAX);
+        producers
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! An *item* is an unfinished transaction, one of its partitions, or an aborted range. A range can stay for long: until
 //! all replicas have purged its records. So an account that aborts must run out of room before the lane does.
+//!
+//! An account is a user or an application, and its *ceiling* is the most items that it may hold.
+//! The ceiling falls as other accounts hold more. A *tenant* is a user, or all applications at one
+//! address.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

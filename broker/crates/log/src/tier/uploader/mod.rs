@@ -7,6 +7,9 @@
 //! Until that checkpoint is committed, the previous root counts. So a failed upload is simply begun
 //! again, and nothing here has to outlive the leadership.
 //!
+//! The objects are *packs* of batches, *catalogs* that index the packs, and one *root* that lists
+//! the catalogs. `tier/mod.rs` has the other words.
+//!
 //! This file has the state. `schedule` chooses the task of the next upload, and `handler` takes it
 //! through the stages.
 

@@ -1,4 +1,6 @@
-//! The lane's part in a restore point. The controller leads all lanes through these steps together:
+//! The lane's part in a *restore point*: a copy of the whole cluster at one moment. The lane's
+//! *cut* is the end of its log at that moment. The controller leads all lanes through these steps
+//! together:
 //!
 //! ```text
 //! None ─ Preparing ─ Taken ─ Released ─ Storing ─ Stored

@@ -1,7 +1,11 @@
 //! Frees the space of dead records in the history. `corelog_history::repack` does a bounded piece
 //! of that work in each upload, and this module remembers where the next piece begins.
 //!
-//! An erasure needs one whole pass over the catalogs, from the first one on.
+//! A *pack* is an object with batches of many partitions, and a *catalog* lists some packs. Objects
+//! never change, so a *repack* copies the live batches of mostly dead packs into new ones.
+//!
+//! An *erasure* removes all bytes of deleted topics. It needs one whole pass over the catalogs,
+//! from the first one on.
 
 use std::sync::Arc;
 

@@ -7,7 +7,12 @@
 //! | renew the backup | when it is half dead, daily, after an erasure, a new claim, or a change of a policy to `delete` |
 //! | repack the history | at regular times, and for an erasure |
 //!
-//! An erasure takes three tasks in turn: it extends, repacks, and renews.
+//! A *cut* is the lane's end in a restore point. The *backup* has the compacted partitions, and
+//! sheds dead records by a *renewal*: a new upload from the disk. The *history* has the other
+//! partitions, and sheds them by a *repack* within the bucket.
+//!
+//! An *erasure* removes all bytes of deleted topics, and takes three tasks in turn: it extends,
+//! repacks, and renews.
 
 use corelog_base::io::time::Now;
 use corelog_protocol::ids::Lsn;

@@ -1,0 +1,76 @@
+//! Decides whether an atomic write is new, or a retry. An *atomic write* is a transaction in one
+//! request. Its producer numbers these writes, sends one at a time, and repeats it if the answer is
+//! lost.
+//!
+//! The lane remembers each producer's latest outcome (`atomic_outcomes`). But a full table drops
+//! outcomes, and corruption can hide them. In doubt the answer is `Forgotten`: the client learns
+//! that the outcome is unknown, and nothing is stored twice.
+//!
+//! | remembered outcome | answer | unless |
+//! | --- | --- | --- |
+//! | of a later write | `Superseded` | |
+//! | of this write: committed | `Ended` | |
+//! | of this write: aborted | `Ended` | entries may be corrupt |
+//! | of an earlier write | `New` | entries may be corrupt |
+//! | none | `New` | entries may be corrupt, or the outcome may be dropped |
+
+use corelog_base::account::Account;
+use corelog_protocol::batch::TransactionOutcome;
+use corelog_protocol::ids::{PartitionId, ProducerId};
+
+use super::Transactions;
+use crate::state::producers::Producers;
+
+/// The outcome of an atomic write, as far as the lane remembers it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AtomicHistory {
+    New,
+    Ended(TransactionOutcome),
+    /// The producer has made a later write since.
+    Superseded,
+    /// The write is a retry, and the lane may have forgotten its first copy.
+    Forgotten,
+}
+
+impl Transactions {
+    /// The outcome of an atomic write whose producer has no unfinished transaction. `partition`: that of any of its batches.
+    ///
+    /// `sent_before` is the client's own flag for a retry. A first attempt is never in doubt.
+    pub fn atomic_history(
+        &self,
+        producers: &Producers,
+        producer: ProducerId,
+        number: u64,
+        partition: Option<PartitionId>,
+        sent_before: bool,
+        sender: &Account,
+    ) -> AtomicHistory {
+        // The table of producers is a second witness. A committed write leaves its producer there,
+        // for each of its partitions.
+        let is_known =
+            partition.is_some_and(|partition| producers.contains(partition, producer, sender));
+
+        // Corruption empties that table. A producer that is in it has written since, so its latest
+        // outcome is intact.
+        let may_be_corrupt = sent_before && producers.has_lost_batches() && !is_known;
+
+        // If the table of producers has certainly never had this one, no write of it was committed.
+        let may_be_evicted = sent_before
+            && self.atomic_outcomes.may_have_evicted()
+            && (is_known || partition.is_none() || producers.may_have_forgotten(producer, sender));
+
+        match self.atomic_outcomes.latest(producer, sender) {
+            Some(latest) if latest.number > number => AtomicHistory::Superseded,
+            Some(latest) if latest.number == number => match latest.outcome {
+                // If the entry with the commit is lost to corruption, the next leader finds the
+                // write unfinished, and aborts it. Consumers may have read it before, so "aborted"
+                // could be false.
+                TransactionOutcome::Abort if may_be_corrupt => AtomicHistory::Forgotten,
+                outcome => AtomicHistory::Ended(outcome),
+            },
+            None if may_be_evicted => AtomicHistory::Forgotten,
+            _ if may_be_corrupt => AtomicHistory::Forgotten,
+            _ => AtomicHistory::New,
+        }
+    }
+}
