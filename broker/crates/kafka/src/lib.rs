@@ -1,7 +1,7 @@
 //! Kafka's protocol, translated into the [requests](corelog_api::Request) that native clients make too.
 //!
 //! This crate owns Kafka's bytes, versions and error codes. It stores nothing, knows no connection and does no I/O. The
-//! shard's `wire/kafka.rs` gives it the bytes of a connection, and passes the resulting requests to `dispatch`.
+//! shard's `wire/kafka/` gives it the bytes of a connection, and passes the resulting requests to `dispatch`.
 //!
 //! | module | subject |
 //! | --- | --- |

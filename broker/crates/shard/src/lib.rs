@@ -15,7 +15,7 @@
 //! A shard never opens a file or socket, never reads a clock, and never draws a random number that it was not given.
 //! The driver and the simulator deliver events and carry out effects. This crate must know neither of them.
 //!
-//! State belongs to **owners**: `Connections`, `Lanes`, `Fetches`, `Controller` and the other fields of `Parts`. Each has
+//! State belongs to **owners**: `Links`, `Lanes`, `Fetches`, `Controller` and the other fields of `Parts`. Each has
 //! private fields and its own methods. Work that needs several owners is done by a **handler** that borrows just these,
 //! such as `ProduceHandler`. Owners and handlers get the `Cx` of the step: time, memory, effects, configuration, metadata,
 //! counters.
@@ -32,7 +32,7 @@
 //! | `route` | requests whose subject belongs to other shards |
 //! | `observe` | stage times, slow requests, health reports |
 //! | `lanes` | the lanes with a replica here, their partitions and their replication |
-//! | `wire` | connections and frames; `wire/replies.rs` is the one way out for results |
+//! | `wire` | connections and frames; `wire/connections.rs` is the one way out for results |
 //! | `step` | events, effects, the `Cx`, the memory budget, timers |
 //!
 //! Invariants:
@@ -135,7 +135,7 @@ impl Shard {
 
     /// Number of established links to shards of other brokers.
     pub fn peer_links_up(&self) -> u64 {
-        self.parts.connections().links().links_up()
+        self.parts.links().links_up()
     }
 
     /// Whether this broker leads the metadata's Raft group. Always false on shards other than 0.
@@ -173,7 +173,7 @@ impl std::fmt::Debug for Shard {
         f.debug_struct("Shard")
             .field("shard", &self.config().shard)
             .field("lanes", self.parts.lanes())
-            .field("sessions", &self.parts.connections().count())
+            .field("sessions", &self.parts.connections().sessions().count())
             .finish_non_exhaustive()
     }
 }

@@ -7,7 +7,7 @@ use corelog_protocol::ErrorCode;
 
 use crate::Cx;
 use crate::cluster::Controller;
-use crate::wire::Connections;
+use crate::wire::Links;
 
 const NO_QUORUM: Refusal = Refusal {
     code: ErrorCode::NoQuorum,
@@ -35,7 +35,7 @@ pub(crate) fn needs_confirmed_view(cx: &Cx<'_>, request: &AdminRequest) -> bool 
 pub(crate) fn check(
     cx: &Cx<'_>,
     controller: Option<&Controller>,
-    connections: &Connections,
+    links: &Links,
     request: &AdminRequest,
 ) -> Result<(), Refusal> {
     let needs_confirmation = needs_confirmed_view(cx, request);
@@ -56,21 +56,17 @@ pub(crate) fn check(
     } else if !cx.is_view_caught_up() {
         Err(NOT_CAUGHT_UP)
     } else if needs_confirmation && member.is_some_and(|member| member.view_check().is_overdue()) {
-        Err(unconfirmed(cx, member, connections))
+        Err(unconfirmed(cx, member, links))
     } else {
         Ok(())
     }
 }
 
 /// Why the view is not confirmed.
-pub(crate) fn unconfirmed(
-    cx: &Cx<'_>,
-    controller: Option<&Controller>,
-    connections: &Connections,
-) -> Refusal {
+pub(crate) fn unconfirmed(cx: &Cx<'_>, controller: Option<&Controller>, links: &Links) -> Refusal {
     if controller.is_some_and(Controller::is_behind) {
         BEHIND
-    } else if 2 * connections.links().brokers_down().len() >= cx.view.state().brokers().count() {
+    } else if 2 * links.brokers_down().len() >= cx.view.state().brokers().count() {
         MAJORITY_DOWN
     } else {
         NO_QUORUM

@@ -7,7 +7,7 @@ use corelog_base::io::time::Nanos;
 
 use crate::Cx;
 use crate::observe::health::HealthExchange;
-use crate::wire::Connections;
+use crate::wire::Links;
 
 /// librdkafka forgets a coordinator that it has not used for this long. `without_topics` in Kafka's Metadata says why that matters.
 const RECENT: Nanos = Nanos::from_secs(15 * 60);
@@ -16,8 +16,8 @@ const RECENT: Nanos = Nanos::from_secs(15 * 60);
 /// - Its link is up, and its health reports have not ceased. The link of a paused or cut-off broker stays up for a minute.
 /// - It leads a replicated lane. The controller would have fenced it otherwise, and clients may reach it although this
 ///   broker does not.
-pub(crate) fn reply(cx: &Cx<'_>, connections: &Connections, health: &mut HealthExchange) -> Reply {
-    let mut live_brokers = connections.links().brokers_up();
+pub(crate) fn reply(cx: &Cx<'_>, links: &Links, health: &mut HealthExchange) -> Reply {
+    let mut live_brokers = links.brokers_up();
     live_brokers.retain(|broker| !health.has_fallen_silent(*broker, cx.now.monotonic));
     let replicated = cx.view.state().lanes().iter().filter(|lane| lane.is_replicated());
     live_brokers.extend(replicated.filter_map(|lane| lane.leader_id()));

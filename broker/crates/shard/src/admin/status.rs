@@ -14,12 +14,13 @@ use crate::lanes::lane::Lane;
 use crate::lanes::partitions::Partitions;
 use crate::observe::recorder::Recorder;
 use crate::step::lifecycle::Lifecycle;
-use crate::wire::Connections;
+use crate::wire::{Connections, Links};
 
 /// Reads the counters of all parts.
 pub(crate) struct Counters<'a> {
     pub lifecycle: &'a Lifecycle,
     pub connections: &'a Connections,
+    pub links: &'a Links,
     pub lanes: &'a Lanes,
     pub partitions: &'a Partitions,
     pub fetches: &'a Fetches,
@@ -36,7 +37,7 @@ impl Counters<'_> {
         let now = cx.now.monotonic;
         visit("memory_used_bytes", cx.used_bytes() as u64);
         visit("memory_budget_bytes", cx.config.memory_bytes as u64);
-        visit("connections", u64::from(self.connections.count()));
+        visit("connections", u64::from(self.connections.sessions().count()));
         visit("lanes", self.lanes.len() as u64);
         let sum = |of: fn(&Lane) -> usize| self.lanes.iter().map(of).sum::<usize>() as u64;
         visit(
@@ -54,7 +55,7 @@ impl Counters<'_> {
         visit("producers", tables().map(|table| table.remembered as u64).sum());
         visit("producers_max", tables().map(|table| table.remembered_max as u64).sum());
         visit("producers_evicted", tables().map(|table| table.evicted).sum());
-        visit("peer_links_up", self.connections.links().links_up());
+        visit("peer_links_up", self.links.links_up());
         visit("fetches_open", self.fetches.len() as u64);
         let usage = self.groups.usage();
         visit("group_topic_exists", self.groups.next_tick().is_some().into());

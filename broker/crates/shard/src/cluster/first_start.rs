@@ -95,10 +95,10 @@ impl ControllerHandler<'_> {
         };
 
         // The other broker may have been empty too, and be back with its former disk.
-        self.connections.links_mut().forget_other_disks(from);
+        self.links.forget_other_disks(from);
         if claim == PeerClaim::HasData && first_start.founders.take().is_some() {
             // The other founders may not be dialed in time. They lose this broker's consent with their link.
-            self.connections.close_inbound_links(cx);
+            self.links.close_inbound_links(cx, self.connections.sessions_mut());
         }
     }
 
@@ -132,7 +132,7 @@ impl ControllerHandler<'_> {
     /// leader if it may succeed, and returns why the broker has to wait.
     pub fn on_claim(&mut self, cx: &mut Cx<'_>, hello: &PeerHello) -> AdmissionWait {
         let (id, incarnation) = (hello.from.broker, hello.from.incarnation);
-        let linked = self.connections.links().brokers_up();
+        let linked = self.links.brokers_up();
         let state = self.controller.metadata.state();
         // A learner never stands for election, and so never forgets a dead leader.
         let has_leader = self.controller.is_leading()

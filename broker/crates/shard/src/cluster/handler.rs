@@ -21,7 +21,7 @@ use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::LaneState;
 use crate::step::lifecycle::Lifecycle;
-use crate::wire::Connections;
+use crate::wire::{Connections, Links};
 
 /// Upper limit of an encoded change of members. Each step takes 9 bytes, and there are few.
 const MEMBER_CHANGE_BYTES_MAX: usize = 256;
@@ -34,6 +34,7 @@ const NOT_DESCRIBED: Refusal = Refusal::new(
 pub(crate) struct ControllerHandler<'a> {
     pub lifecycle: &'a Lifecycle,
     pub connections: &'a mut Connections,
+    pub links: &'a mut Links,
     pub lanes: &'a mut Lanes,
     pub controller: &'a mut Controller,
 }
@@ -337,7 +338,7 @@ impl ControllerHandler<'_> {
         kind: FrameKind,
         message: &[u8],
     ) -> bool {
-        self.connections.send_peer(cx, to, ShardId(0), kind, message, &[])
+        self.links.sender(self.connections).send_peer(cx, to, ShardId(0), kind, message, &[])
     }
 }
 

@@ -120,7 +120,7 @@ impl ControllerHandler<'_> {
         match self.controller.next_registration_step(&record)? {
             RegistrationStep::Propose(command) => return Some(*command),
             RegistrationStep::Announce => {
-                for broker in self.connections.links().brokers_up() {
+                for broker in self.links.brokers_up() {
                     self.announce_self(cx, broker);
                 }
             }
@@ -129,7 +129,7 @@ impl ControllerHandler<'_> {
             }
             RegistrationStep::AskToJoin => {
                 // The configuration may be from a time in which the cluster had other brokers.
-                let others = self.connections.links().brokers_up();
+                let others = self.links.brokers_up();
                 for _ in 0..others.len() {
                     let next = self.controller.registration.next_host(&others);
                     if next.is_none_or(|to| self.send_own_record(cx, to, record.clone())) {
@@ -168,7 +168,13 @@ impl ControllerHandler<'_> {
     pub(crate) fn announce_self_on(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         if self.controller.may_announce() {
             let body = encode_record(self.controller.record_to_register(cx.config));
-            self.connections.send_on_link(cx, Some(conn), FrameKind::PeerChange, &body, &[]);
+            self.links.sender(self.connections).send_on_link(
+                cx,
+                Some(conn),
+                FrameKind::PeerChange,
+                &body,
+                &[],
+            );
         }
     }
 
@@ -181,7 +187,7 @@ impl ControllerHandler<'_> {
         record: &BrokerRecord,
     ) -> bool {
         let is_leading = self.controller.is_leading();
-        let links = self.connections.links_mut();
+        let links = &mut *self.links;
         // A broker that is cut off from the original has let its copy in.
         if links.would_displace(cx, (record.id, ShardId(0)), record.life) {
             return true;

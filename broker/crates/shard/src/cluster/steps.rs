@@ -83,7 +83,7 @@ impl ControllerHandler<'_> {
         if !std::mem::take(&mut self.controller.members_changed) {
             return false;
         }
-        self.connections.links_mut().invalidate_links();
+        self.links.invalidate_links();
         self.controller.has_left_group()
     }
 

@@ -42,7 +42,7 @@ use crate::step::admission::Line;
 use crate::step::loan::QUIET_BYTES;
 use crate::step::pause::QuietCommit;
 use crate::step::work::cost;
-use crate::wire::{Connections, Flow, Wait};
+use crate::wire::{Connections, Flow, Wait, loans, rights};
 use crate::{Cx, LaneIndex};
 
 /// Why a batch was not appended.
@@ -137,7 +137,7 @@ impl ProduceHandler<'_> {
 
         // Admission comes first: a batch that waits is dispatched again, and should not be checked each time.
         self.admit_received(cx, caller, lane, &produce, batch, received_at)?;
-        let is_bulk = self.connections.is_bulk(cx, caller, batch.len);
+        let is_bulk = self.connections.sessions().is_bulk(cx, caller, batch.len);
         self.admit_to_window(cx, lane, caller, &produce, batch, is_bulk)?;
 
         let bytes = cx.memory.piece(batch);
@@ -145,8 +145,10 @@ impl ProduceHandler<'_> {
             .map_err(|error| batch_refusal(cx, dialect, error))?;
 
         let socket_ns = saturating_ns(received_at - first_byte_at);
-        let sender =
-            checked.producer.map(|_| self.connections.sender_of(caller)).unwrap_or_default();
+        let sender = checked
+            .producer
+            .map(|_| rights::sender_of(self.connections.sessions(), caller))
+            .unwrap_or_default();
         let new =
             NewBatch { caller, sender, produce, dialect, checked, batch, socket_ns, received_at };
         let outcome = if checked.is_transactional {
@@ -161,10 +163,20 @@ impl ProduceHandler<'_> {
             && !is_bulk
             && let Some(conn) = caller.conn()
         {
-            self.pause_for_commit(cx, lane, &self.connections.paying_account(conn), &new);
+            self.pause_for_commit(
+                cx,
+                lane,
+                &self.connections.sessions().paying_account(conn),
+                &new,
+            );
         }
         if matches!(outcome, Err(NotAppended::Costly)) {
-            self.inspector.offload(cx, lane, &self.connections.subject_of(caller).account(), &new);
+            self.inspector.offload(
+                cx,
+                lane,
+                &rights::subject_of(self.connections.sessions(), caller).account(),
+                &new,
+            );
         }
         outcome
     }
@@ -229,7 +241,7 @@ impl ProduceHandler<'_> {
         }
         let copy = cx.memory.piece(new.batch).to_vec();
         let new = NewBatch { batch: cx.memory.move_in(copy), ..new };
-        let sender = self.connections.subject_of(new.caller);
+        let sender = rights::subject_of(self.connections.sessions(), new.caller);
         self.participants.push_batch(cx, self.connections, self.lanes, lane, new, sender);
         Ok(())
     }
@@ -274,7 +286,9 @@ impl ProduceHandler<'_> {
         }
         // The log bounds its commits. So the account matters only if the batch has to wait, or if memory is short.
         let is_ample = !may_wait && cx.can_hold(batch.len as usize);
-        if !is_ample && !self.connections.has_room_for_batch(cx, caller, batch, is_busy) {
+        if !is_ample
+            && !loans::has_room_for_batch(cx, self.connections.sessions(), caller, batch, is_busy)
+        {
             return Err(self.memory_refusal(cx, produce, batch.len).into());
         }
         if is_busy {

@@ -8,6 +8,7 @@ use super::Parts;
 use crate::Cx;
 use crate::admin::{access, bucket, live_view, topics};
 use crate::hosted::queues::dead_letters::check_group_configs;
+use crate::wire::list_clients;
 
 /// How an admin request goes on after its handler, unless it is refused.
 enum Next {
@@ -66,11 +67,12 @@ impl Parts {
                 }
             }
             AdminRequest::Relay(request) => {
-                self.relays.send(cx, &mut self.connections, caller, subject.clone(), request)?;
+                let links = &mut self.links.sender(&mut self.connections);
+                self.relays.send(cx, links, caller, subject.clone(), request)?;
                 Next::Wait
             }
             AdminRequest::LiveView => {
-                Next::Reply(live_view::reply(cx, &self.connections, &mut self.health))
+                Next::Reply(live_view::reply(cx, &self.links, &mut self.health))
             }
             AdminRequest::SpacePage(page) => {
                 AdminAnswer::Space(self.space.report(cx, &mut self.lanes, &page)).into()
@@ -134,9 +136,12 @@ impl Parts {
             AdminCall::Status(status) => {
                 AdminAnswer::Status(self.counters().status(cx, &status.prefix)).into()
             }
-            AdminCall::ClientList(query) => {
-                AdminAnswer::ClientList(self.connections.list_clients(cx, &query.filter)).into()
-            }
+            AdminCall::ClientList(query) => AdminAnswer::ClientList(list_clients(
+                cx,
+                self.connections.sessions(),
+                &query.filter,
+            ))
+            .into(),
             AdminCall::SlowRequests(query) => {
                 AdminAnswer::SlowRequests(self.recorder.slowest(cx, &query)).into()
             }

@@ -178,7 +178,11 @@ impl Parts {
         if shard != cx.config.shard {
             cx.send_to_shard(shard, ShardMessage::Cut(address, message));
         } else if !is_local {
-            self.connections.send_cut_message(cx, to, &message.encode(&address));
+            self.links.sender(&mut self.connections).send_cut_message(
+                cx,
+                to,
+                &message.encode(&address),
+            );
         } else if let CutMessage::Do(step) = message {
             let answer =
                 self.cuts.on_step(cx, &mut self.lanes, &mut self.coordinators, &address, step);

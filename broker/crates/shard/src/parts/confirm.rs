@@ -23,6 +23,7 @@ use corelog_replica::ConfirmationTicket;
 use super::Parts;
 use crate::admin::freshness;
 use crate::admin::unconfirmed::{Tickets, UnconfirmedRequest};
+use crate::wire::loans;
 use crate::{Cx, LaneIndex};
 
 /// Waiting requests that one step looks at.
@@ -77,7 +78,13 @@ impl Parts {
             match self.is_confirmed(cx, &mut waiting) {
                 Ok(true) => {
                     let (caller, request) = waiting.end();
-                    self.connections.name_payer(cx, caller, &request, request.subject());
+                    loans::name_payer(
+                        cx,
+                        self.connections.sessions_mut(),
+                        caller,
+                        &request,
+                        request.subject(),
+                    );
                     let work_before = cx.work.total();
                     self.execute(cx, caller, request);
                     cx.set_payer(None);
@@ -89,7 +96,7 @@ impl Parts {
 
                     // The connection's own turn has ended while the request waited.
                     if let Some(conn) = caller.conn() {
-                        self.connections.charge_work(cx, conn, work);
+                        self.connections.sessions().charge_work(cx, conn, work);
                     }
                 }
                 Ok(false) => self.unconfirmed.put_back(cx, waiting),
@@ -118,7 +125,7 @@ impl Parts {
             Tickets::View(ticket) => {
                 let controller = self.controller.as_ref();
                 if let Request::Admin(request) = &*waiting.request {
-                    freshness::check(cx, controller, &self.connections, request)?;
+                    freshness::check(cx, controller, &self.links, request)?;
                 }
                 controller.is_some_and(|controller| controller.view_check().is_confirmed(*ticket))
             }
@@ -130,9 +137,7 @@ impl Parts {
 
         cx.counters.requests_unconfirmed += 1;
         Err(match waiting.tickets {
-            Tickets::View(_) => {
-                freshness::unconfirmed(cx, self.controller.as_ref(), &self.connections)
-            }
+            Tickets::View(_) => freshness::unconfirmed(cx, self.controller.as_ref(), &self.links),
             Tickets::Lanes(_) => LEADERSHIP_UNCONFIRMED,
         })
     }

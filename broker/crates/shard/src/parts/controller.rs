@@ -304,9 +304,9 @@ impl Parts {
             return;
         }
         self.publish_view(cx);
-        self.connections.links_mut().invalidate_links();
+        self.links.invalidate_links();
         let broker = cx.config.broker;
-        if !self.connections.links().has_given_up() {
+        if !self.links.has_given_up() {
             tracing::warn!(%broker, "this broker was removed from the cluster and can be stopped");
         }
     }

@@ -28,7 +28,7 @@ use crate::admin::{access, freshness, space};
 use crate::data::fetch::Fetches;
 use crate::route::{Merged, Part, partition_owner};
 use crate::step::work::cost;
-use crate::wire::Flow;
+use crate::wire::{Flow, loans, rights};
 
 /// Where a client's request runs.
 enum Route {
@@ -45,10 +45,16 @@ impl Parts {
     #[inline(always)]
     pub(super) fn dispatch(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) -> Flow {
         let within_limit = self.connections.begin_request(cx, caller);
-        match self.connections.check(cx, caller, request) {
+        match rights::check(cx, self.connections.sessions_mut(), caller, request) {
             Ok(request) => self.dispatch_allowed(cx, caller, request, within_limit),
             Err(denied) => {
-                self.connections.name_payer(cx, caller, &denied.request, &Subject::Unauthenticated);
+                loans::name_payer(
+                    cx,
+                    self.connections.sessions_mut(),
+                    caller,
+                    &denied.request,
+                    &Subject::Unauthenticated,
+                );
                 self.on_denied(cx, caller, *denied, within_limit);
                 cx.set_payer(None);
                 Flow::Done
@@ -66,7 +72,13 @@ impl Parts {
     ) -> Flow {
         // A batch needs a payer only if it is forwarded. Its handler asks the connection when memory is short.
         if !matches!(*request, Request::Produce(_)) {
-            self.connections.name_payer(cx, caller, &request, request.subject());
+            loans::name_payer(
+                cx,
+                self.connections.sessions_mut(),
+                caller,
+                &request,
+                request.subject(),
+            );
         }
 
         let route = match request.validate() {
@@ -116,7 +128,7 @@ impl Parts {
                 return self.connections.refuse(cx, caller, refusal_of(cx, &denied.reason));
             }
         };
-        self.connections.name_payer(cx, caller, &request, request.subject());
+        loans::name_payer(cx, self.connections.sessions_mut(), caller, &request, request.subject());
         let admitted = self.admit(cx, caller, &request, within_limit);
         match admitted.and_then(|()| self.route_to_owner(cx, relay.request.partition())) {
             Ok(Route::Shard(shard)) => self.forward(cx, caller, shard, request),
@@ -141,7 +153,7 @@ impl Parts {
                 return Ok(());
             }
             access::check_enabled(cx, request)?;
-            freshness::check(cx, self.controller.as_ref(), &self.connections, request)?;
+            freshness::check(cx, self.controller.as_ref(), &self.links, request)?;
             // These requests wait for one confirmation at most, and so hold next to nothing.
             // Clients need their answers most when this broker turns them away. A stopping broker confirms no view.
             if matches!(request.route(), AdminRoute::Here | AdminRoute::View)
@@ -264,10 +276,16 @@ impl Parts {
     #[inline(never)]
     fn forward(&mut self, cx: &mut Cx<'_>, caller: Caller, shard: ShardId, mut request: Allowed) {
         if matches!(*request, Request::Produce(_)) {
-            self.connections.name_payer(cx, caller, &request, request.subject());
+            loans::name_payer(
+                cx,
+                self.connections.sessions_mut(),
+                caller,
+                &request,
+                request.subject(),
+            );
         }
         match crate::data::produce::copy_for_forwarding(cx, &mut request, || {
-            self.connections.subject_of(caller)
+            rights::subject_of(self.connections.sessions(), caller)
         }) {
             Ok(()) => self.forwards.send(cx, &mut self.connections, caller, shard, request),
             Err(refusal) => self.connections.refuse(cx, caller, refusal),
@@ -278,7 +296,13 @@ impl Parts {
     #[inline(never)]
     pub(super) fn fan_out(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) {
         let mut check = |operation, partition| {
-            let verdict = self.connections.check_partition(cx, caller, operation, partition);
+            let verdict = rights::check_partition(
+                cx,
+                self.connections.sessions_mut(),
+                caller,
+                operation,
+                partition,
+            );
             verdict.map_err(|objection| refusal_of(cx, &objection))
         };
         let parts = match request {
@@ -307,7 +331,7 @@ impl Parts {
             Err(refusal) => return self.connections.refuse(cx, caller, refusal),
         };
         for Part { shard, caller, request } in parts {
-            match (shard, self.connections.check(cx, caller, request)) {
+            match (shard, rights::check(cx, self.connections.sessions_mut(), caller, request)) {
                 (Err(refusal), _) => self.connections.refuse(cx, caller, refusal),
                 (_, Err(denied)) => {
                     self.connections.refuse(cx, caller, refusal_of(cx, &denied.reason))
@@ -342,7 +366,7 @@ impl Parts {
 
     /// Takes memory back from its largest holders while it is short. Their long polls are answered early.
     pub(super) fn recall_memory(&mut self, cx: &mut Cx<'_>) {
-        for conn in self.connections.recall(cx) {
+        for conn in self.intake.claims().recall(cx, self.connections.sessions_mut()) {
             let callers = Callers::OfConnection(conn);
             self.watches().recall(cx, conn);
             self.fetches.force_complete_for(callers);

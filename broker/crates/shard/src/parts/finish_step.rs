@@ -20,10 +20,10 @@ use crate::{Cx, LaneIndex};
 
 impl Parts {
     pub(super) fn finish_step(&mut self, cx: &mut Cx<'_>) {
-        if self.connections.is_reviewing() {
-            self.connections.continue_review(cx);
+        if self.intake.is_reviewing() {
+            self.intake.continue_review(cx, &mut self.connections);
         }
-        if self.connections.exchange_demand() == Demand::Prompt {
+        if self.connections.exchanges().demand() == Demand::Prompt {
             self.run_exchanges(cx);
         }
         if cx.bucket.take_wake() {
@@ -72,17 +72,17 @@ impl Parts {
         }
         self.deletions().answer_finished(cx);
         self.merge_parts(cx);
-        if self.connections.exchange_demand() == Demand::Prompt {
+        if self.connections.exchanges().demand() == Demand::Prompt {
             self.answer_exchanges(cx);
         }
         self.progress_stop(cx);
-        self.connections.flush_dirty(cx);
+        self.connections.sessions_mut().flush_dirty(cx);
         if cx.view.state().bucket().is_some() {
             self.order_bucket(cx);
         }
         self.lanes.trim_caches(cx);
-        self.connections.grant_freed_memory(cx);
-        self.recorder.on_step_end(cx, &self.lanes, self.connections.is_memory_awaited());
+        self.intake.claims_mut().grant_freed_memory(cx, self.connections.sessions_mut());
+        self.recorder.on_step_end(cx, &self.lanes, !self.intake.claims().is_empty());
         self.schedule_ticks(cx);
         self.order_turn_and_wake(cx);
         self.lanes.rest();
@@ -179,7 +179,11 @@ impl Parts {
             }
             LogEvent::Damaged { lsn, sequence } => self.on_damaged(cx, lane, lsn, sequence),
             LogEvent::EntryMissing { lsn } => {
-                self.lanes[lane].on_missing_entry(cx, &mut self.connections, lsn);
+                self.lanes[lane].on_missing_entry(
+                    cx,
+                    &mut self.links.sender(&mut self.connections),
+                    lsn,
+                );
             }
             LogEvent::Repaired { sequence, filled, marked_lost, needs_reopen } => {
                 self.on_repaired(cx, lane, sequence, filled, marked_lost, needs_reopen);
@@ -334,7 +338,7 @@ impl Parts {
     fn schedule_ticks(&mut self, cx: &Cx<'_>) {
         let (now, is_stopping) = (cx.now.monotonic, self.lifecycle.is_stopping());
         self.timers.schedule(Tick::Connections, now, || {
-            self.connections.wants_ticks()
+            self.intake.wants_ticks(&self.connections)
                 || self.lanes.active().any(|lane| !lane.waiting().is_empty())
         });
         self.timers.schedule(Tick::Metadata, now, || {

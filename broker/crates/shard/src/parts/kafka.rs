@@ -1,4 +1,4 @@
-//! Passes Kafka's requests to `dispatch`: the batches of producers, and the calls of the exchanges in `wire/kafka.rs`.
+//! Passes Kafka's requests to `dispatch`: the batches of producers, and the calls of the exchanges in `wire/kafka/`.
 
 use corelog_api::{Caller, Request};
 
@@ -12,7 +12,7 @@ impl Parts {
     #[inline(never)]
     pub(super) fn handle_kafka_bytes(&mut self, cx: &mut Cx<'_>, mut unparsed: Unparsed) -> usize {
         while let Some(KafkaBatch { caller, request, bytes }) =
-            self.connections.next_kafka_batch(cx, &mut unparsed)
+            self.intake.kafka_reader(&mut self.connections).next_batch(cx, &mut unparsed)
         {
             let flow = match unparsed.is_metered() {
                 true => self.dispatch_metered(cx, caller, request),
@@ -21,22 +21,24 @@ impl Parts {
             if self.waits(&mut unparsed, flow) {
                 break;
             }
-            self.connections.consume_kafka_batch(&mut unparsed, bytes);
+            self.intake.kafka_reader(&mut self.connections).consume_batch(&mut unparsed, bytes);
         }
-        self.connections.end_parse(cx, unparsed)
+        self.receiver().end_parse(cx, unparsed)
     }
 
     /// Polls exchanges, and dispatches their calls.
     #[inline(never)]
     pub(super) fn run_exchanges(&mut self, cx: &mut Cx<'_>) {
-        while let Some((turn, conn)) = self.connections.begin_exchange_turn(cx) {
-            if self.connections.poll_exchange(cx, conn).is_some() {
-                while let Some((caller, request)) = self.connections.take_call(conn) {
+        while let Some((turn, conn)) = self.connections.exchange_runner().begin_turn(cx) {
+            if self.connections.exchange_runner().poll(cx, conn).is_some() {
+                while let Some((caller, request)) =
+                    self.connections.exchange_runner().take_call(conn)
+                {
                     cx.work.add(cost::REQUEST);
                     self.dispatch_kafka(cx, caller, request);
                 }
             }
-            self.connections.end_exchange_turn(cx, turn);
+            self.connections.exchange_runner().end_turn(cx, turn);
         }
     }
 
@@ -45,12 +47,12 @@ impl Parts {
     #[inline(never)]
     pub(super) fn answer_exchanges(&mut self, cx: &mut Cx<'_>) {
         let mut with_calls = Vec::new();
-        while let Some((turn, conn)) = self.connections.begin_exchange_turn(cx) {
-            with_calls.extend(self.connections.poll_exchange(cx, conn));
-            self.connections.end_exchange_turn(cx, turn);
+        while let Some((turn, conn)) = self.connections.exchange_runner().begin_turn(cx) {
+            with_calls.extend(self.connections.exchange_runner().poll(cx, conn));
+            self.connections.exchange_runner().end_turn(cx, turn);
         }
         for conn in with_calls {
-            self.connections.make_runnable(conn);
+            self.connections.exchange_runner().make_runnable(conn);
         }
     }
 

@@ -114,10 +114,10 @@ impl Parts {
         self.groups.on_view(&new, cx.now.monotonic);
         self.coordinators.on_view(&new, cx.now.monotonic);
         if new.security_version() != old.security_version() {
-            self.connections.begin_review();
+            self.intake.begin_review(self.connections.sessions());
         }
         if new.is_self_removed() && !old.is_self_removed() {
-            self.connections.dismiss_clients();
+            self.intake.dismiss_clients();
         }
         if cx.config.shard != ShardId(0) {
             cx.send_to_shard(ShardId(0), ShardMessage::ViewApplied { version });
@@ -135,7 +135,7 @@ impl Parts {
     /// Stops the broker once it leads nothing any more, or when the time is up. Returns whether that happened now.
     pub(super) fn progress_controlled_shutdown(&mut self, cx: &mut Cx<'_>) -> bool {
         let Some(until) = self.lifecycle.transfers_until() else { return false };
-        let has_others = self.connections.links().links_up() > 0;
+        let has_others = self.links.links_up() > 0;
         let leads = leads_lanes(cx) || cx.config.is_clustered() && self.is_leading_metadata();
         // All shards stop together, on a message of shard 0.
         let follows_shard_zero = cx.config.is_clustered() && cx.config.shard != ShardId(0);
@@ -205,7 +205,7 @@ impl Parts {
         }
         let is_answered = self.forwards.is_empty()
             && self.fetches.is_empty()
-            && self.connections.runnable_exchange_count() == 0
+            && self.connections.exchanges().runnable_count() == 0
             && self.unconfirmed.is_empty()
             && self.lanes.iter().all(|lane| lane.waiting().is_empty())
             && self.controller.as_ref().is_none_or(|controller| controller.is_idle());
@@ -215,7 +215,7 @@ impl Parts {
             stage = StopStage::Disconnecting;
             self.connections.close_all(cx);
         }
-        let is_alone = self.connections.count() == 0 || is_late;
+        let is_alone = self.connections.sessions().count() == 0 || is_late;
         if stage == StopStage::Disconnecting && are_logs_stopped && is_alone {
             stage = StopStage::Stopped;
             cx.effects.push(Effect::Stopped);
@@ -231,16 +231,16 @@ impl Parts {
                 && self.unconfirmed.is_empty()
                 && self.controller.as_ref().is_none_or(|controller| !controller.has_callers())
         };
-        if !self.connections.are_clients_dismissed() || !is_answered() {
+        if !self.intake.are_clients_dismissed() || !is_answered() {
             return;
         }
-        if self.controller.is_some() && !self.connections.links().has_given_up() {
+        if self.controller.is_some() && !self.links.has_given_up() {
             let broker = cx.config.broker;
             tracing::error!(
                 %broker,
                 "this broker was removed from the cluster: disconnecting clients; only an empty data directory can join under its number"
             );
         }
-        self.connections.close_clients(cx);
+        self.intake.close_clients(cx, self.connections.sessions_mut());
     }
 }

@@ -20,30 +20,30 @@ impl Parts {
         if !cx.config.is_clustered() || !self.lifecycle.is_ready() || self.lifecycle.is_stopping() {
             return;
         }
-        if self.connections.links_mut().take_refresh(cx.view.version()) {
+        if self.links.take_refresh(cx.view.version()) {
             self.refresh_links(cx);
         }
-        self.connections.links_mut().dial(cx);
+        self.links.dial(cx);
     }
 
     /// Closes links that are no longer needed, and adds new ones.
     fn refresh_links(&mut self, cx: &mut Cx<'_>) {
         let has_left = cluster::has_left(cx, self.controller.as_ref());
-        let wanted = self.connections.links().wanted(cx, |id| has_left || self.is_gone(cx, id));
-        for (broker, shard) in self.connections.links().unwanted(&wanted) {
-            if self.connections.remove_link(cx, (broker, shard)) {
+        let wanted = self.links.wanted(cx, |id| has_left || self.is_gone(cx, id));
+        for (broker, shard) in self.links.unwanted(&wanted) {
+            if self.links.remove_link(cx, self.connections.sessions_mut(), (broker, shard)) {
                 self.on_peer_down(cx, broker, shard);
             }
         }
-        for conn in self.connections.links().outdated(cx, |id| self.is_gone(cx, id)) {
-            self.connections.close(cx, conn, false);
+        for conn in self.links.outdated(cx, |id| self.is_gone(cx, id)) {
+            self.connections.sessions_mut().close(cx, conn, false);
         }
-        self.connections.links_mut().add_wanted(cx, wanted);
+        self.links.add_wanted(cx, wanted);
     }
 
     fn is_gone(&self, cx: &Cx<'_>, broker: BrokerId) -> bool {
         cluster::is_gone(cx, self.controller.as_ref(), broker)
-            && self.connections.links().unknown_successor(cx, broker).is_none()
+            && self.links.unknown_successor(cx, broker).is_none()
     }
 
     /// Host names in the configuration or the metadata resolve to new addresses.
@@ -59,21 +59,27 @@ impl Parts {
         for &(id, resolved) in brokers {
             match cx.config.cluster_brokers.iter_mut().find(|(listed, _)| *listed == id) {
                 Some((_, address)) => *address = Some(resolved),
-                None => self.connections.links_mut().learn_address(id, resolved),
+                None => self.links.learn_address(id, resolved),
             }
         }
-        self.connections.links_mut().invalidate_links();
+        self.links.invalidate_links();
         self.dial_due_links(cx);
     }
 
     /// No process listens at the broker's address. If all connections with the broker have just ended as well, its
     /// process has exited. Then it can be replaced at once, without waiting for a timeout.
     pub(super) fn on_dial_refused(&mut self, cx: &mut Cx<'_>, dial: DialId) {
-        let lost = self.connections.links().lost_destination(dial);
-        self.connections.links_mut().note_dial_result(dial, true);
-        self.connections.on_dialed(cx, dial, None, self.lifecycle.is_stopping());
+        let lost = self.links.lost_destination(dial);
+        self.links.note_dial_result(dial, true);
+        self.links.on_dialed(
+            cx,
+            self.connections.sessions_mut(),
+            dial,
+            None,
+            self.lifecycle.is_stopping(),
+        );
         if let Some((broker, ShardId(0))) = lost
-            && !self.connections.links().is_connected(broker)
+            && !self.links.is_connected(broker)
         {
             self.on_broker_exited(cx, broker);
         }
@@ -87,13 +93,13 @@ impl Parts {
                 }
                 let broker = hello.from.broker;
                 let (is_gone, relation) = (self.is_gone(cx, broker), self.relation_to(broker));
-                if self.connections.links().needs_admission(cx, &hello, is_gone)
+                if self.links.needs_admission(cx, &hello, is_gone)
                     && let Some(wait) =
                         self.controller().map(|mut handler| handler.on_claim(cx, &hello))
                 {
-                    self.connections.defer_claim(cx, conn, ticket, wait);
+                    self.handshakes().defer_claim(cx, conn, ticket, wait);
                 } else if self
-                    .connections
+                    .handshakes()
                     .on_peer_hello(cx, conn, ticket, &hello, is_gone, relation)
                 {
                     self.on_broker_started(cx, broker);
@@ -105,7 +111,7 @@ impl Parts {
                 if let Some(mut handler) = self.controller() {
                     handler.on_greeting(cx, &reply.from, PeerClaim::None);
                 }
-                if self.connections.links().is_unadmitted(cx, &reply)
+                if self.links.is_unadmitted(cx, &reply)
                     && let Some(mut handler) = self.controller()
                 {
                     handler.announce_self_on(cx, conn);
@@ -113,7 +119,7 @@ impl Parts {
                 let broker = reply.from.broker;
                 let (is_gone, relation) = (self.is_gone(cx, broker), self.relation_to(broker));
                 let established = self
-                    .connections
+                    .handshakes()
                     .on_peer_hello_reply(cx, conn, dialed, &reply, is_gone, relation);
                 let Some(is_new_process) = established else { return };
                 if dialed.1 == ShardId(0)
@@ -132,7 +138,7 @@ impl Parts {
                 if let Some(error) = error {
                     self.on_hello_refused(cx, dialed, &error);
                 }
-                self.connections.close_refused(cx, conn, dialed);
+                self.handshakes().close_refused(cx, conn, dialed);
             }
             LinkInput::Relayed { conn, ticket, relay } => {
                 self.dispatch_relayed(cx, conn, ticket, *relay)
@@ -161,7 +167,7 @@ impl Parts {
                         self.after_controller_message(cx, received);
                     }
                 }
-                self.connections.recycle(control);
+                self.links.recycle(control);
             }
         }
     }
@@ -169,14 +175,14 @@ impl Parts {
     /// A new process of this broker is running: dials its links at once. Only once per process, since two brokers that
     /// reject each other would otherwise dial without pause.
     fn on_broker_started(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
-        self.connections.links_mut().redial_now(cx, broker);
+        self.links.redial_now(cx, broker);
         self.on_former_process_ended(cx, broker);
     }
 
     /// Sends a frame to the process that keeps this new one out, if there is one. That ends the link to a dead process.
     fn probe_registered_process(&mut self, cx: &mut Cx<'_>, new: &PeerIdentity) {
         if new.cluster == cx.config.cluster
-            && self.connections.links().would_displace(cx, (new.broker, ShardId(0)), new.life)
+            && self.links.would_displace(cx, (new.broker, ShardId(0)), new.life)
             && let Some(mut controller) = self.controller()
         {
             controller.announce_self(cx, new.broker);
@@ -222,14 +228,14 @@ impl Parts {
 
         // The cluster may know this number with other data directories. The answer to the claim says more.
         let is_empty = controller.is_at_first_start();
-        if is_empty && self.connections.links_mut().plan_claim(cx, error) {
+        if is_empty && self.links.plan_claim(cx, error) {
             return;
         }
         if error.code == ErrorCode::BrokerRemoved {
             return self.leave_cluster(cx);
         }
-        self.connections.links_mut().on_rejected(dialed, error);
-        if !self.connections.links_mut().count_refusal(dialed.0, error) {
+        self.links.on_rejected(dialed, error);
+        if !self.links.count_refusal(dialed.0, error) {
             return;
         }
         let by = dialed.0;

@@ -78,14 +78,16 @@ use crate::step::event::Event;
 use crate::step::lifecycle::Lifecycle;
 use crate::step::message::ShardMessage;
 use crate::step::timers::{Tick, Timers};
-use crate::wire::Connections;
+use crate::wire::{Connections, Handshakes, Intake, Links, Receiver};
 use crate::{Cx, LaneIndex};
 
 /// The owners of a shard's state. Passes each event to its handler.
 #[derive(Default)]
 pub(crate) struct Parts {
     lifecycle: Lifecycle,
+    intake: Intake,
     connections: Connections,
+    links: Links,
     lanes: Lanes,
     placement: PlacementState,
     partitions: Partitions,
@@ -125,6 +127,15 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
+    #[inline]
+    fn receiver(&mut self) -> Receiver<'_> {
+        self.intake.receiver(&mut self.connections)
+    }
+
+    fn handshakes(&mut self) -> Handshakes<'_> {
+        self.intake.handshakes(&mut self.connections, &mut self.links)
+    }
+
     /// Borrows what produce requests may change.
     fn produce(&mut self) -> ProduceHandler<'_> {
         ProduceHandler {
@@ -216,6 +227,7 @@ impl Parts {
             coordinators: &self.coordinators,
             lifecycle: &self.lifecycle,
             connections: &self.connections,
+            links: &self.links,
             queues: &self.queues,
             groups: &self.groups,
             lanes: &self.lanes,
@@ -231,6 +243,7 @@ impl Parts {
             lifecycle: &self.lifecycle,
             connections: &mut self.connections,
             lanes: &mut self.lanes,
+            links: &mut self.links,
             controller: self.controller.as_mut()?,
         })
     }
@@ -250,17 +263,32 @@ impl Parts {
             }
             Event::KafkaOpened { conn, peer, transport, listener } => {
                 let is_stopping = self.lifecycle.is_stopping();
-                self.connections.on_kafka_opened(cx, conn, peer, transport, listener, is_stopping)
+                self.intake.acceptor(&mut self.connections, &self.links).on_kafka_opened(
+                    cx,
+                    conn,
+                    peer,
+                    transport,
+                    listener,
+                    is_stopping,
+                )
             }
             Event::Dialed { dial, conn } => {
-                self.connections.links_mut().note_dial_result(dial, false);
-                self.connections.on_dialed(cx, dial, conn, self.lifecycle.is_stopping())
+                self.links.note_dial_result(dial, false);
+                self.links.on_dialed(
+                    cx,
+                    self.connections.sessions_mut(),
+                    dial,
+                    conn,
+                    self.lifecycle.is_stopping(),
+                )
             }
             Event::DialRefused { dial } => self.on_dial_refused(cx, dial),
             Event::Received { conn, piece } => self.on_received(cx, conn, piece),
-            Event::Sent { conn } => self.connections.on_sent(conn),
+            Event::Sent { conn } => self.connections.sessions_mut().on_sent(conn),
             Event::Closed { conn } => self.on_closed(cx, conn),
-            Event::Verified { conn, verdict } => self.connections.on_verified(cx, conn, verdict),
+            Event::Verified { conn, verdict } => {
+                self.intake.login(&mut self.connections).on_verified(cx, conn, verdict)
+            }
             Event::Offloaded => self.on_offloaded(cx),
             Event::Disk { op, done } => self.on_disk(cx, op, done),
             Event::Bucket { op, result } => self.on_bucket_result(cx, op, *result),
@@ -268,7 +296,9 @@ impl Parts {
             Event::AddressesResolved { brokers } => self.on_addresses_resolved(cx, &brokers),
             Event::DirectoriesAged { age } => cx.config.age = age,
             Event::DirectoryLost { directory } => self.fail_directory_everywhere(cx, directory),
-            Event::HealthReported { report } => self.connections.broadcast_health(cx, &report),
+            Event::HealthReported { report } => {
+                self.links.sender(&mut self.connections).broadcast_health(cx, &report)
+            }
             Event::HealthEvaluated { reply } => self.health.on_evaluated(cx.now.monotonic, *reply),
             Event::SyncMeasured { out_of_sync } => self.health.on_sync_measured(out_of_sync),
             Event::DiskQuotasMeasured { quotas } => *cx.disk_quotas = quotas,
@@ -318,7 +348,7 @@ impl Parts {
             for lane in self.lanes.indexes() {
                 self.expire_waiting(cx, lane);
             }
-            self.connections.on_tick(cx);
+            self.intake.on_tick(cx, &mut self.connections);
             self.recall_memory(cx);
         }
     }
@@ -351,7 +381,7 @@ impl Parts {
             ShardMessage::View(view) => self.on_view(cx, view),
             ShardMessage::ViewApplied { version } => self.on_view_applied(cx, from, version),
             ShardMessage::LaneReport(report) => self.report_lane(cx, report),
-            ShardMessage::QuotaUses(uses) => self.connections.on_quota_uses(cx, &uses),
+            ShardMessage::QuotaUses(uses) => self.connections.metering().on_quota_uses(cx, &uses),
             ShardMessage::Stop => self.stop_now(cx),
             ShardMessage::DirectoryFailed { directory } => self.lanes.fail_directory(directory),
         }
@@ -363,6 +393,10 @@ impl Parts {
 
     pub(crate) fn lanes(&self) -> &Lanes {
         &self.lanes
+    }
+
+    pub(crate) fn links(&self) -> &Links {
+        &self.links
     }
 
     pub(crate) fn connections(&self) -> &Connections {

@@ -10,7 +10,7 @@ use super::Parts;
 use crate::lanes::waiting::{Awaited, Source};
 use crate::step::offload::TaskOwner;
 use crate::step::work::cost;
-use crate::wire::{Closed, Flow, Input, NextFrame, Unparsed, Wait};
+use crate::wire::{Closed, Flow, Input, NextFrame, Throttled, Unparsed, Wait};
 use crate::{Cx, LaneIndex};
 
 impl Parts {
@@ -22,7 +22,7 @@ impl Parts {
         transport: Transport,
         listener: ListenerName,
     ) {
-        self.connections.on_opened(
+        self.intake.acceptor(&mut self.connections, &self.links).on_opened(
             cx,
             conn,
             peer,
@@ -33,7 +33,7 @@ impl Parts {
     }
 
     pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
-        match self.connections.on_closed(cx, conn) {
+        match self.intake.on_closed(cx, &mut self.connections, &mut self.links, conn) {
             Closed::Quietly => {}
             Closed::WithOpenRequests { at_hosts } => {
                 self.cancel_requests(cx, conn);
@@ -55,10 +55,10 @@ impl Parts {
     }
 
     pub(super) fn on_received(&mut self, cx: &mut Cx<'_>, conn: Conn, piece: Piece) {
-        if let Some(unparsed) = self.connections.on_received(cx, conn, piece) {
+        if let Some(unparsed) = self.receiver().on_received(cx, conn, piece) {
             let work_before = cx.work.total();
             self.handle_frames(cx, unparsed);
-            self.connections.charge_work(cx, conn, cx.work.total() - work_before);
+            self.connections.sessions().charge_work(cx, conn, cx.work.total() - work_before);
         }
     }
 
@@ -69,7 +69,7 @@ impl Parts {
         }
         let conn = unparsed.conn();
         loop {
-            let frame = match self.connections.next_frame(cx, &mut unparsed) {
+            let frame = match self.receiver().next_frame(cx, &mut unparsed) {
                 NextFrame::Frame(frame) => frame,
                 NextFrame::BatchRefused { bytes } => {
                     self.recorder.on_memory_refusal(cx, None, bytes);
@@ -77,7 +77,11 @@ impl Parts {
                 }
                 NextFrame::Stop => break,
             };
-            match self.connections.decode(cx, conn, &frame) {
+            match self
+                .intake
+                .decoder(&mut self.connections, &mut self.links)
+                .decode(cx, conn, &frame)
+            {
                 Input::Request(caller, request) => {
                     let flow = match unparsed.is_metered() {
                         true => self.dispatch_metered(cx, caller, request),
@@ -88,11 +92,11 @@ impl Parts {
                     }
                 }
                 Input::Link(input) => self.on_link_input(cx, input),
-                Input::Handled => self.connections.on_frame_handled(&mut unparsed),
+                Input::Handled => self.receiver().on_frame_handled(&mut unparsed),
             }
-            self.connections.consume(cx, &mut unparsed, &frame);
+            self.receiver().consume(cx, &mut unparsed, &frame);
         }
-        self.connections.end_parse(cx, unparsed)
+        self.receiver().end_parse(cx, unparsed)
     }
 
     /// Dispatches a request if the quotas of its client allow it, and charges it.
@@ -103,13 +107,20 @@ impl Parts {
         caller: Caller,
         mut request: Request,
     ) -> Flow {
-        let demand = match self.connections.admit_by_quotas(cx, caller, &mut request) {
+        let demand = match self.connections.metering().admit(cx, caller, &mut request) {
             Ok(demand) => demand,
-            Err(flow) => return flow,
+            Err(Throttled::Paused) => return Flow::Wait(Wait::Quota),
+            Err(Throttled::Refused(refusal)) => {
+                // The reply ends the count of the request. The limit of open requests does not
+                // matter for a refusal.
+                let _ = self.connections.begin_request(cx, caller);
+                self.connections.refuse(cx, caller, refusal);
+                return Flow::Done;
+            }
         };
         let flow = self.dispatch(cx, caller, request);
         if flow == Flow::Done {
-            self.connections.charge_quotas(cx, caller, &demand);
+            self.connections.metering().charge(cx, caller, &demand);
         }
         flow
     }
@@ -120,8 +131,10 @@ impl Parts {
         let Flow::Wait(wait) = flow else { return false };
         if let Wait::Lane(lane) = wait {
             let conn = unparsed.conn();
-            self.lanes[lane]
-                .queue_up(&self.connections.paying_account(conn), Source::Connection(conn));
+            self.lanes[lane].queue_up(
+                &self.connections.sessions().paying_account(conn),
+                Source::Connection(conn),
+            );
         }
         unparsed.wait(wait);
         true
@@ -146,9 +159,9 @@ impl Parts {
 
     /// Continues the sessions that wait for their turn.
     pub(super) fn resume_connections(&mut self, cx: &mut Cx<'_>) {
-        while let Some((turn, conn)) = self.connections.begin_turn(cx) {
+        while let Some((turn, conn)) = self.connections.sessions_mut().begin_turn(cx) {
             self.resume(cx, conn, Wait::Turn);
-            self.connections.end_turn(cx, turn);
+            self.connections.sessions_mut().end_turn(cx, turn);
         }
     }
 
@@ -178,10 +191,10 @@ impl Parts {
     fn resume(&mut self, cx: &mut Cx<'_>, conn: Conn, wait: Wait) -> bool {
         // A long list of sessions without progress must end the slice, too.
         cx.work.add(cost::FRAME);
-        if !self.connections.is_waiting(conn, wait) {
+        if !self.connections.sessions().is_waiting(conn, wait) {
             return false;
         }
-        self.connections
+        self.receiver()
             .resume(cx, conn)
             .is_some_and(|unparsed| self.handle_frames(cx, unparsed) > 0)
     }
@@ -196,7 +209,7 @@ impl Parts {
             TaskOwner::Batch { lane, partition, caller, producer } => {
                 self.lanes[lane].waiting_mut().on_inspected(&account, partition);
                 if let Some(conn) = caller.conn() {
-                    self.connections.on_inspected(conn);
+                    self.connections.sessions_mut().on_inspected(conn);
                 }
                 if let Some(producer) = producer {
                     self.participants.on_inspected(lane, producer);

@@ -190,11 +190,12 @@ impl Parts {
             cx.counters.peer_frames_dropped += 1;
             return;
         };
-        let (target, connections) = (&mut self.lanes[lane], &mut self.connections);
+        let target = &mut self.lanes[lane];
+        let links = &mut self.links.sender(&mut self.connections);
         if let LaneMessage::ReplicateFrom { disk, .. } = message
             && disk.is_full()
         {
-            target.send_log_starts(cx, connections, from);
+            target.send_log_starts(cx, links, from);
         }
         match message {
             LaneMessage::LogStarts { cleanable_end } => {
@@ -211,14 +212,14 @@ impl Parts {
                 }
             }
             LaneMessage::RepairRequest { lsn } => {
-                target.on_repair_request(cx, connections, from, lsn);
+                target.on_repair_request(cx, links, from, lsn);
             }
             LaneMessage::RepairData { lsn } => {
-                target.on_repair_data(cx, connections, from, lsn, payload);
+                target.on_repair_data(cx, links, from, lsn, payload);
             }
             LaneMessage::RepairMiss { lsn, had_it } => {
                 let header = EntryHeader::decode(cx.memory.piece(payload)).ok();
-                target.on_repair_miss(cx, connections, from, lsn, had_it, header);
+                target.on_repair_miss(cx, links, from, lsn, had_it, header);
             }
             message => self.with_replica(cx, lane, |replica, log, now| {
                 replica.on_contact(from, now);
@@ -293,10 +294,11 @@ impl Parts {
         answer: LaneRead,
         pieces: Vec<Piece>,
     ) {
-        let (target, connections) = (&mut self.lanes[lane], &mut self.connections);
-        let pieces = target.on_repair_read(cx, connections, read, answer, pieces);
+        let target = &mut self.lanes[lane];
+        let links = &mut self.links.sender(&mut self.connections);
+        let pieces = target.on_repair_read(cx, links, read, answer, pieces);
         let Some(pieces) = pieces else { return };
-        let state = target.on_follower_read(cx, connections, read, first, answer, pieces);
+        let state = target.on_follower_read(cx, links, read, first, answer, pieces);
         if state == LeaderState::MustStepDown {
             self.with_replica(cx, lane, |replica, _, _| replica.step_down("unreadable entry"));
         }
@@ -315,7 +317,7 @@ impl Parts {
 
     /// Sends missing entries to the lane's followers.
     pub(super) fn replicate_lane(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
-        let state = self.lanes[lane].replicate(cx, &mut self.connections);
+        let state = self.lanes[lane].replicate(cx, &mut self.links.sender(&mut self.connections));
         if state == LeaderState::MustStepDown {
             self.with_replica(cx, lane, |replica, _, _| replica.step_down("unreadable entry"));
         }
@@ -324,16 +326,17 @@ impl Parts {
     /// Runs every `REPLICA_TICK_MS`: heartbeats, repeated messages, timeouts.
     pub(super) fn tick_replicas(&mut self, cx: &mut Cx<'_>) {
         for lane in self.lanes.iter_mut() {
-            lane.send_commit_updates(cx, &mut self.connections);
-            lane.exchange_purged_round(cx, &mut self.connections);
+            lane.send_commit_updates(cx, &mut self.links.sender(&mut self.connections));
+            lane.exchange_purged_round(cx, &mut self.links.sender(&mut self.connections));
         }
-        send_heartbeats(cx, &self.lanes, &mut self.connections);
+        send_heartbeats(cx, &self.lanes, &mut self.links.sender(&mut self.connections));
         self.offer_transfers(cx);
         for lane in self.lanes.indexes() {
             self.create_replica(cx, lane);
             // Also checks whether a follower may still serve consumers.
             self.with_replica(cx, lane, |replica, log, now| replica.on_tick(log, now));
-            self.lanes[lane].request_missing_entry(cx, &mut self.connections);
+            self.lanes[lane]
+                .request_missing_entry(cx, &mut self.links.sender(&mut self.connections));
             if self.lanes[lane].log().is_damaged() {
                 // This damage may have been found beyond repair while another entry was being repaired.
                 self.resolve_damage(cx, lane);
@@ -377,7 +380,7 @@ impl Parts {
         }
         let is_refusing = self.lanes[lane].is_refusing_batches();
         self.lanes[lane].log_mut().hold_own_appends(is_refusing);
-        self.lanes[lane].send_due_ack(cx, &mut self.connections);
+        self.lanes[lane].send_due_ack(cx, &mut self.links.sender(&mut self.connections));
         self.replicate_lane(cx, lane);
         if self.lanes[lane].take_end_of_service(cx.now.monotonic) {
             let waiters = self.partitions.take_waiters_of(lane);
@@ -407,7 +410,14 @@ impl Parts {
             }
             Order::AppendEpochStart(epoch) => self.begin_epoch(cx, lane, epoch),
             Order::Send { to, epoch, message } => {
-                target.send_message(cx, &mut self.connections, to, epoch, &message, &[]);
+                target.send_message(
+                    cx,
+                    &mut self.links.sender(&mut self.connections),
+                    to,
+                    epoch,
+                    &message,
+                    &[],
+                );
             }
             Order::Report(report) => {
                 let progress_in = match &report {

@@ -12,6 +12,7 @@ use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 use crate::Shard;
 use crate::lanes::lane::Lane;
 use crate::step::effect::Effects;
+use crate::wire::loans;
 
 /// A change of a shard's state that a test makes directly.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +66,13 @@ impl Shard {
                 let pieces =
                     [Piece::new(slot, 0, half), Piece::new(slot, half, payload.len() - half)];
                 let pieces = if payload.is_empty() { &[] } else { &pieces[..] };
-                is_sent = parts.connections.send_lane_message(cx, to, ShardId(0), control, pieces);
+                is_sent = parts.links.sender(&mut parts.connections).send_lane_message(
+                    cx,
+                    to,
+                    ShardId(0),
+                    control,
+                    pieces,
+                );
                 cx.memory.release(slot);
             }
             Intervention::ReceiveLaneMessage { from, control, payload } => {
@@ -121,7 +128,7 @@ impl Shard {
 
     /// The account that pays for the memory of a connection.
     pub fn borrower(&self, conn: Conn) -> Option<&Account> {
-        self.parts.connections.borrower(conn)
+        loans::borrower(self.parts.connections.sessions(), conn)
     }
 
     /// As [`Self::is_idle`], for a shard whose groups have members or offsets. These outlive all connections.
@@ -138,7 +145,7 @@ impl Shard {
 
     /// Whether a link to this broker is established.
     pub fn is_linked_to(&self, broker: BrokerId) -> bool {
-        self.parts.connections.links().brokers_up().contains(&broker)
+        self.parts.links.brokers_up().contains(&broker)
     }
 
     fn lane_of(&self, partition: PartitionId) -> &Lane {

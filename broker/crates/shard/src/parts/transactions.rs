@@ -156,7 +156,12 @@ impl Parts {
             }
         } else if let Some(broker) = cx.view.broker(leader) {
             let shard = lane_shard(lane, broker.shards);
-            self.connections.send_commit_message(cx, (leader, shard), &message);
+            self.links.send_commit_message(
+                cx,
+                self.connections.sessions_mut(),
+                (leader, shard),
+                &message,
+            );
         }
     }
 }

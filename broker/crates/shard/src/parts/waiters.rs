@@ -76,10 +76,10 @@ const BATCHES: Waiter = Waiter {
 };
 
 const CONNECTIONS: Waiter = Waiter {
-    demand: |parts, _| parts.connections.demand(),
+    demand: |parts, _| parts.connections.sessions().demand(),
     on_turn: Parts::resume_connections,
-    deadline: |parts, _| parts.connections.next_quota_wake(),
-    on_woken: |parts, cx| parts.connections.wake_quotas(cx),
+    deadline: |parts, _| parts.connections.quotas().next_wake(),
+    on_woken: |parts, cx| parts.connections.metering().wake(cx),
     is_idle: |parts| parts.connections.open_request_count() == 0,
 };
 
@@ -106,19 +106,19 @@ const GROUPS: Waiter = Waiter {
 
 /// Exchanges that have asked for another slice, or for the list of all topics.
 const LONG_EXCHANGES: Waiter = Waiter {
-    demand: |parts, cx| Demand::slice_if(parts.connections.has_paced_work(cx)),
-    on_turn: |parts, cx| parts.connections.run_paced_work(cx),
+    demand: |parts, cx| Demand::slice_if(parts.connections.pacing().has_work(cx)),
+    on_turn: |parts, cx| parts.connections.pacer().run_turn(cx),
     ..DEFAULTS
 };
 
 const EXCHANGES: Waiter = Waiter {
-    demand: |parts, _| parts.connections.exchange_demand(),
+    demand: |parts, _| parts.connections.exchanges().demand(),
     on_turn: Parts::run_exchanges,
-    deadline: |parts, _| parts.connections.next_exchange_wake(),
-    on_woken: |parts, cx| parts.connections.wake_exchanges(cx.now.monotonic),
+    deadline: |parts, _| parts.connections.exchanges().next_wake(),
+    on_woken: |parts, cx| parts.connections.exchange_runner().wake(cx.now.monotonic),
     is_idle: |parts| {
-        parts.connections.runnable_exchange_count() == 0
-            && parts.connections.next_exchange_wake().is_none()
+        parts.connections.exchanges().runnable_count() == 0
+            && parts.connections.exchanges().next_wake().is_none()
     },
 };
 
@@ -174,9 +174,9 @@ const ROUTED: Waiter = Waiter {
 
 const LOGINS: Waiter = Waiter {
     // No pause may delay the end of a revoked right.
-    demand: |parts, _| Demand::prompt_if(parts.connections.is_reviewing()),
-    deadline: |parts, _| parts.connections.next_login_wake(),
-    on_woken: |parts, cx| parts.connections.wake_logins(cx),
+    demand: |parts, _| Demand::prompt_if(parts.intake.is_reviewing()),
+    deadline: |parts, _| parts.intake.logins().next_wake(),
+    on_woken: |parts, cx| parts.intake.login(&mut parts.connections).wake(cx),
     ..DEFAULTS
 };
 
@@ -201,7 +201,7 @@ const BUCKET: Waiter =
     Waiter { demand: |_, cx| Demand::prompt_if(cx.bucket.has_wake()), ..DEFAULTS };
 
 const CLUSTER: Waiter = Waiter {
-    deadline: |parts, _| unless_stopping(parts, Some(parts.connections.links().next_dial_at())),
+    deadline: |parts, _| unless_stopping(parts, Some(parts.links.next_dial_at())),
     is_idle: |parts| !parts.controller.as_ref().is_some_and(Controller::has_callers),
     ..DEFAULTS
 };

@@ -23,7 +23,7 @@ use super::fan_out::REPORT_BYTES;
 use crate::Cx;
 use crate::step::loan::{Loan, Places};
 use crate::step::message::ShardMessage;
-use crate::wire::Connections;
+use crate::wire::{Connections, loans};
 
 /// Estimate of a forwarded request without its lists, in bytes.
 const REQUEST_BYTES: usize = 512;
@@ -181,7 +181,9 @@ impl Forwards {
         if bytes > 0 {
             cx.send_to_shard(from, ShardMessage::ReplyTaken { bytes });
             // Many replies can arrive at once, for a client that reads none of them.
-            if bytes > connections.room_for_replies(cx, token.conn, &forward.loan) {
+            if bytes
+                > loans::room_for_replies(cx, connections.sessions_mut(), token.conn, &forward.loan)
+            {
                 result = result.and_then(|reply| without_contents(reply, forward.is_read_only));
             }
         }

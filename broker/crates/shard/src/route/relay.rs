@@ -16,7 +16,7 @@ use corelog_protocol::ids::BrokerId;
 
 use crate::Cx;
 use crate::step::loan::Places;
-use crate::wire::Connections;
+use crate::wire::{Connections, LinkSender};
 
 const OPEN_MAX: usize = 4_096;
 const TIMEOUT: Nanos = Nanos::from_secs(5);
@@ -51,7 +51,7 @@ impl Relays {
     pub fn send(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         caller: Caller,
         subject: Subject,
         request: LeaderRequest,
@@ -60,8 +60,7 @@ impl Relays {
         let location = cx.view.locate(request.partition(), cx.config.shards);
         let leader = location.and_then(|location| location.broker).ok_or(UNREACHABLE)?;
         self.last_token += 1;
-        if !connections.send_relay(cx, leader, &Relay { token: self.last_token, subject, request })
-        {
+        if !links.send_relay(cx, leader, &Relay { token: self.last_token, subject, request }) {
             return Err(UNREACHABLE);
         }
         let deadline = cx.now.monotonic + TIMEOUT;

@@ -68,9 +68,10 @@ impl ChangeLog {
     pub fn on_result(&mut self, cx: &mut Cx<'_>, caller: Caller, result: &Result<Reply, Refusal>) {
         let Some(changes) = self.open.get_mut(&caller) else { return };
         if let Some(change) = changes.pop_front() {
-            let outcome = match change.is_ambiguous {
-                true => ChangeOutcome::Unknown("another open request has the same correlation id"),
-                false => ChangeOutcome::of(result),
+            let outcome = if change.is_ambiguous {
+                ChangeOutcome::Unknown("another open request has the same correlation id")
+            } else {
+                ChangeOutcome::of(result)
             };
             change.finish(cx, outcome);
         }

@@ -1,419 +1,323 @@
-//! [`Connections`]: opens and closes the connections of a shard, counts their timeouts, and sends their queued frames.
+//! The one way out: every result of a request goes through [`Connections::reply`]. `dispatch` has counted the request
+//! against its connection, and the reply ends that count.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
-use corelog_api::{Grants, RequestClass, Subject};
-use corelog_base::io::connection::{Conn, KeyHolder, ListenerName, RemoteAddr, Transport};
-use corelog_base::io::memory::Piece;
-use corelog_base::limits::{
-    FRAME_BYTES_PER_TICK_MIN, FRAME_TICKS_MAX, HELLO_TICKS_MAX, LARGE_HOLDER_TICKS_MAX,
-    PEER_CONNECTIONS_RESERVED, SEND_BYTES_MAX, SEND_TICKS_MAX,
+use corelog_api::refusal::OVERLOADED;
+use corelog_api::{
+    Caller, ChangeDescription, Denial, Payload, Refusal, Reply, RequestClass, Ticket, Token,
 };
-use corelog_base::planted::{Bug, is_planted};
-use corelog_protocol::message::Encoder;
+use corelog_base::io::connection::Conn;
+use corelog_base::io::jobs::JobId;
+use corelog_base::limits::{REQUESTS_PER_SESSION_MAX, small_requests_per_session_max};
+use corelog_base::log_limit::OncePerMinute;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::ShardId;
+use corelog_protocol::message::ErrorReply;
 
 use super::change_log::ChangeLog;
-use super::kafka::Exchanges;
-use super::links::Links;
-use super::login::Logins;
-use super::memory::Claims;
-use super::pacing::Pacing;
-use super::quotas::Quotas;
-use super::rights::GrantMemory;
-use super::session::outgoing::Outgoing;
-use super::session::{Role, Session};
-use super::warnings::Warnings;
-use super::{PartResult, PeerShard};
+use super::kafka;
+use super::kafka::exchanges::{ExchangeRunner, Exchanges};
+use super::kafka::responder::KafkaResponder;
+use super::native::encode::{refuse_malformed_frame, send_error, send_result};
+use super::pacing::{Pacer, Pacing};
+use super::quotas::{Metering, Quotas};
+use super::rights::Denials;
+use super::session::table::Sessions;
 use crate::Cx;
-use crate::step::effect::Effect;
-use crate::step::turns::Turns;
+use crate::step::message::ShardMessage;
 use crate::step::work::cost;
-use crate::wire::session::table::Sessions;
-use crate::wire::session::{Phase, Reading, Wait};
 
-/// All connections of a shard. Its methods are in the files of this folder, by subject.
+const TOO_MANY_REQUESTS: Refusal = Refusal {
+    message: "the connection has too many open requests: wait for their replies",
+    ..OVERLOADED
+};
+
+/// The result of one part of a fan-out.
+#[derive(Debug)]
+pub(crate) struct PartResult {
+    pub fan_out: JobId,
+    pub part: u16,
+    pub result: Result<Reply, Refusal>,
+}
+
+/// The owners that a reply changes. The handlers of requests borrow this, and so cannot reach
+/// logins, places, claims or links.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     pub(super) sessions: Sessions,
-    /// Connections that wait for their turn.
-    pub(super) ready: Turns<Conn>,
-    /// Connections with frames to send at the end of the step.
-    dirty: Vec<Conn>,
-    /// Connections with a tick count to advance.
-    watched: Vec<Conn>,
-    /// This broker was removed from the cluster. Clients are disconnected once forwarded requests are answered.
-    are_clients_dismissed: bool,
-    /// Results of parts, until the step merges them into their fan-outs.
-    pub(super) part_results: VecDeque<PartResult>,
     pub(super) exchanges: Exchanges,
-    pub(super) claims: Claims,
-    /// A connection was refused since the last tick.
-    pub(super) are_places_short: bool,
     pub(super) pacing: Pacing,
-    pub(super) logins: Logins,
     pub(super) quotas: Quotas,
-    pub(super) grant_memory: GrantMemory,
-    pub(super) encoder: Encoder,
-    /// Links to the other brokers of the cluster.
-    pub(super) links: Links,
-    pub(super) warnings: Warnings,
     pub(super) changes: ChangeLog,
-    /// Indexes of the connections whose grants have not been reviewed since the rules changed.
-    pub(super) unreviewed: Range<usize>,
-}
-
-/// The consequence of a closed connection for the rest of the shard.
-pub(crate) enum Closed {
-    Quietly,
-    /// A client has left requests behind. `at_hosts`: some of them are requests of groups or queues.
-    WithOpenRequests {
-        at_hosts: bool,
-    },
-    /// An established link to another broker is lost.
-    LinkLost(PeerShard),
-}
-
-/// Number of connections above `connections_max` that may wait for their hello or login.
-pub(super) fn spare_connections(cx: &Cx<'_>) -> u32 {
-    (cx.config.connections_max / 16).clamp(2, 64)
+    pub(super) denials: Denials,
+    /// Results of parts, until the step merges them into their fan-outs.
+    part_results: VecDeque<PartResult>,
+    full_disk_warning: OncePerMinute,
 }
 
 impl Connections {
-    /// Accepts a new connection, or closes it at once.
-    pub fn on_opened(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        peer: RemoteAddr,
-        transport: Transport,
-        listener: ListenerName,
-        is_stopping: bool,
-    ) {
-        // Clients must not use up the connections that other brokers need. Hosts of brokers get a few more, until the
-        // hello identifies the sender.
-        let reserved = match self.links.is_host_of_broker(cx, peer) {
-            true => PEER_CONNECTIONS_RESERVED,
-            false => 0,
+    /// Counts a request against its connection, until its reply.
+    ///
+    /// # Errors
+    /// The connection has too many open requests of this class. The request is counted all the same, and needs a reply.
+    #[inline]
+    pub fn begin_request(&mut self, cx: &Cx<'_>, caller: Caller) -> Result<(), Refusal> {
+        let Caller::Client(client) = caller else { return Ok(()) };
+        let Some(session) = self.sessions.get_mut(client.conn()) else { return Ok(()) };
+        let count_max = match client.class() {
+            RequestClass::General => REQUESTS_PER_SESSION_MAX,
+            RequestClass::Batch | RequestClass::Watch | RequestClass::Coordination => {
+                small_requests_per_session_max(cx.config.working_bytes())
+            }
         };
-        // A few connections above the limit stay until their hello, whose answer tells the client the reason.
-        let spare = spare_connections(cx);
-        let mut session = Session::new(cx, conn, peer, transport);
-        session.listener = listener;
-        self.open(cx, session, reserved + spare, is_stopping);
+        if session.open_requests.add(client.class()) > count_max {
+            Err(TOO_MANY_REQUESTS)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Accepts the new connection of a Kafka client, or closes it at once.
-    pub fn on_kafka_opened(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        peer: RemoteAddr,
-        transport: Transport,
-        listener: ListenerName,
-        is_stopping: bool,
-    ) {
-        let mut session = Session::for_kafka(cx, conn, peer, transport);
-        session.listener = listener;
-        if cx.config.security.is_some() {
-            session.phase = Phase::Authenticating;
+    /// Notes a client's administrative change, so that its reply writes a log line.
+    #[inline(never)]
+    pub fn begin_change(&mut self, cx: &mut Cx<'_>, caller: Caller, parts: Vec<ChangeDescription>) {
+        if let Caller::Client(client) = caller
+            && let Some(session) = self.sessions.get(client.conn())
+        {
+            self.changes.on_request(cx, caller, session, parts);
         }
-        self.open(cx, session, 0, is_stopping || cx.view.is_self_removed());
     }
 
-    /// `reserved`: the number of connections above the limits that this kind of session may use.
-    fn open(&mut self, cx: &mut Cx<'_>, mut session: Session, reserved: u32, is_stopping: bool) {
-        let (conn, peer) = (session.conn, session.peer);
-        let is_full = self.is_at_connection_limit(cx, peer, reserved);
-        if is_full {
-            self.report_connection_limit(cx, peer);
+    /// Ends the count of a request. Besides a reply, only a frame that will be dispatched again needs this.
+    #[inline]
+    pub fn end_request(&mut self, caller: Caller) {
+        if let Caller::Client(client) = caller
+            && let Some(session) = self.sessions.get_mut(client.conn())
+        {
+            session.open_requests.remove(client.class());
         }
-        if is_full || is_stopping {
-            cx.counters.connections_refused += 1;
-            cx.effects.push(Effect::Close { conn, after_sends: false });
-            return;
-        }
-        cx.counters.connections_opened += 1;
-        if cx.config.security.is_none() {
-            session.grants = Grants::new(Subject::unsecured(peer.socket_address().ip(), ""));
-            session.follow_subject();
-        }
-        let is_broker = matches!(session.transport, Transport::ClusterKey(KeyHolder::Broker(_)));
-        self.sessions.insert(session);
-        if cx.config.security.is_none() {
-            self.sessions.count_as_client(conn);
-            self.await_first_request(cx, conn, peer.socket_address().ip());
-        } else if !is_broker {
-            self.await_login(cx, conn, peer.socket_address().ip());
-        }
-        self.order_receive(cx, conn, None);
-        self.watch(conn);
     }
 
-    /// Releases the buffers of a connection that the driver has closed.
-    pub fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) -> Closed {
-        let Some(mut session) = self.sessions.remove(conn) else { return Closed::Quietly };
-        cx.counters.connections_closed += 1;
-        let account = session.paying_account();
-        cx.work.add(cost::CONNECTION);
-        cx.work.charge_account(cx.now.monotonic, &account, cost::CONNECTION);
-        self.changes.on_closed(cx, conn);
-        self.forget_login(cx, &session);
-        self.quotas.detach(cx, &mut session);
-        session.grants = Grants::default();
-        self.grant_memory.recount(cx);
-        if !is_planted(Bug::SlotLeaked) {
-            session.incoming.release(cx.memory);
+    /// Sends the result of a request to its caller. Each request gets exactly one. If the caller is gone, the result is
+    /// dropped.
+    #[inline(always)]
+    pub fn reply(&mut self, cx: &mut Cx<'_>, caller: Caller, result: Result<Reply, Refusal>) {
+        // The size of a reply stands for the work of its handler. Batches and fetches count their own.
+        match &result {
+            Ok(Reply::Produced(_) | Reply::ProducedWithoutAck | Reply::Fetched { .. }) | Err(_) => {
+            }
+            Ok(reply) => cx.work.add(cost::FRAME + reply.transit_bytes() as u64),
         }
-        session.outgoing.release(cx.memory);
-        session.borrowed.release(cx);
-        if let Some(kafka) = session.kafka.take() {
-            self.pacing.on_closed(cx, &account, conn);
-            self.exchanges.on_closed(cx, conn, *kafka);
-        }
-        match self.links.on_closed(cx, conn, session.role) {
-            Some(peer) => Closed::LinkLost(peer),
-            None if session.open_requests.total() > 0 => {
-                let open = &session.open_requests;
-                Closed::WithOpenRequests {
-                    at_hosts: open.has(RequestClass::Watch) || open.has(RequestClass::Coordination),
+
+        match caller {
+            Caller::Client(client) => {
+                self.end_request(caller);
+                if !self.changes.is_empty() {
+                    self.changes.on_result(cx, caller, &result);
+                }
+                if let Err(refusal) = &result
+                    && refusal.code == ErrorCode::StorageFull
+                {
+                    self.warn_of_full_disk(cx, refusal);
+                }
+
+                match client.ticket() {
+                    Ticket { number, tag: kafka::TICKET_TAG } => {
+                        self.responder().on_result(cx, client.conn(), number, result)
+                    }
+                    ticket if matches!(result, Ok(Reply::Admin(_))) => {
+                        self.send_admin_result(cx, client.conn(), ticket, result)
+                    }
+                    ticket => send_result(
+                        cx,
+                        &mut self.sessions,
+                        &mut self.quotas,
+                        client.conn(),
+                        ticket,
+                        result,
+                    ),
                 }
             }
-            None => Closed::Quietly,
+            Caller::Shard { shard, token } => reply_to_shard(cx, shard, token, result),
+            Caller::FanOut { id, part, .. } => {
+                self.part_results.push_back(PartResult { fan_out: id, part, result })
+            }
+            Caller::Broker => result.into_iter().for_each(|reply| reply.release(cx.memory)),
         }
     }
 
-    /// Number of connections, with those of other brokers.
-    pub fn count(&self) -> u32 {
-        self.sessions.count()
-    }
-
-    #[inline]
-    pub fn links(&self) -> &Links {
-        &self.links
-    }
-
-    #[inline]
-    pub fn links_mut(&mut self) -> &mut Links {
-        &mut self.links
-    }
-
-    /// Returns the send queue of a connection for one more frame, which leaves at the end of the step. `None` if the
-    /// connection is closing.
-    #[inline]
-    pub(super) fn outgoing(&mut self, cx: &mut Cx<'_>, conn: Conn) -> Option<&mut Outgoing> {
-        let session = self.sessions.answerable(conn)?;
-        if !std::mem::replace(&mut session.is_dirty, true) {
-            self.dirty.push(conn);
+    /// Only its encoding shows the size of such a reply, which may be a page of topics.
+    #[inline(never)]
+    fn send_admin_result(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        ticket: Ticket,
+        mut result: Result<Reply, Refusal>,
+    ) {
+        if let (Ok(Reply::Admin(answer)), Some(session)) = (&mut result, self.sessions.get(conn)) {
+            super::listeners::readdress(answer, cx.view, session.listener);
         }
-        cx.counters.frames_out += 1;
-        Some(&mut session.outgoing)
+
+        let unsent = |all: &Self| {
+            all.sessions.get(conn).map_or(0, |session| session.outgoing.pending_bytes())
+        };
+        let unsent_before = unsent(self);
+        send_result(cx, &mut self.sessions, &mut self.quotas, conn, ticket, result);
+        cx.work.add(cost::message(unsent(self).saturating_sub(unsent_before)));
     }
 
-    /// Sends a complete frame.
-    pub(super) fn send_bytes(&mut self, cx: &mut Cx<'_>, conn: Conn, frame: &[u8]) {
-        if let Some(outgoing) = self.outgoing(cx, conn) {
-            outgoing.copy_in(cx.memory, frame);
+    #[cold]
+    fn warn_of_full_disk(&mut self, cx: &Cx<'_>, refusal: &Refusal) {
+        if self.full_disk_warning.is_due(cx.now.monotonic) {
+            tracing::warn!("refusing writes: {}", refusal.message);
         }
+    }
+
+    /// Short for a [`reply`](Self::reply) with a refusal.
+    #[inline(never)]
+    pub fn refuse(&mut self, cx: &mut Cx<'_>, caller: Caller, refusal: Refusal) {
+        self.reply(cx, caller, Err(refusal));
+    }
+
+    /// Refuses a request that no correct client sends. A connection is closed after a few of them.
+    pub fn refuse_malformed(&mut self, cx: &mut Cx<'_>, caller: Caller, reason: &'static str) {
+        match caller {
+            Caller::Client(client) if client.ticket().tag != kafka::TICKET_TAG => {
+                self.end_request(caller);
+                refuse_malformed_frame(
+                    cx,
+                    &mut self.sessions,
+                    client.conn(),
+                    client.ticket(),
+                    reason,
+                );
+            }
+            _ => self.refuse(cx, caller, Refusal::new(ErrorCode::Malformed, reason)),
+        }
+    }
+
+    /// Refuses a request for a missing right. A native client learns which one.
+    pub fn deny(&mut self, cx: &mut Cx<'_>, caller: Caller, denial: &Denial) {
+        match caller {
+            Caller::Client(client) if client.ticket().tag != kafka::TICKET_TAG => {
+                self.end_request(caller);
+                let ticket = client.ticket();
+                let mut error =
+                    ErrorReply::new(ErrorCode::AccessDenied, ticket.tag, &denial.to_string());
+                error.denial = denial.details().cloned();
+                send_error(cx, &mut self.sessions, client.conn(), ticket.number, &error);
+            }
+            _ => self.refuse(cx, caller, denial.refusal()),
+        }
+    }
+
+    /// Whether a reply can still reach this caller, as far as this shard knows.
+    pub fn is_reachable(&self, caller: Caller) -> bool {
+        match caller {
+            Caller::Client(client) => {
+                self.sessions.get(client.conn()).is_some_and(|session| !session.is_closing())
+            }
+            Caller::Shard { .. } | Caller::FanOut { .. } | Caller::Broker => true,
+        }
+    }
+
+    /// Takes the oldest result that waits to be merged into its fan-out.
+    #[inline]
+    pub fn take_part_result(&mut self) -> Option<PartResult> {
+        self.part_results.pop_front()
+    }
+
+    /// Number of requests of all connections that have no reply yet.
+    pub fn open_request_count(&self) -> u64 {
+        self.sessions.iter().map(|session| u64::from(session.open_requests.total())).sum()
+    }
+
+    /// Counts and audits a denial.
+    pub fn note_denial(&mut self, cx: &mut Cx<'_>, conn: Option<Conn>, denial: &Denial) {
+        self.denials.note(cx, &self.sessions, conn, denial);
     }
 
     /// Closes all connections, each after its sends.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
-        self.close_where(cx, |_| true);
+        self.sessions.close_where(cx, |_| true);
         self.pacing.release(cx);
     }
+}
 
-    /// Notes that the clients must go, for a later [`Self::close_clients`].
-    pub fn dismiss_clients(&mut self) {
-        self.are_clients_dismissed = true;
+/// The owners, and the handlers that borrow them.
+impl Connections {
+    #[inline]
+    pub fn sessions(&self) -> &Sessions {
+        &self.sessions
     }
 
     #[inline]
-    pub fn are_clients_dismissed(&self) -> bool {
-        self.are_clients_dismissed
+    pub fn sessions_mut(&mut self) -> &mut Sessions {
+        &mut self.sessions
     }
 
-    pub fn close_clients(&mut self, cx: &mut Cx<'_>) {
-        self.are_clients_dismissed = false;
-        self.close_where(cx, |role| role == Role::Client);
-    }
-
-    fn close_where(&mut self, cx: &mut Cx<'_>, is_chosen: impl Fn(Role) -> bool) {
-        let chosen = self.sessions.iter().filter(|session| is_chosen(session.role));
-        for conn in chosen.map(|session| session.conn).collect::<Vec<_>>() {
-            self.close(cx, conn, true);
-        }
-    }
-
-    /// Whether a timeout of some connection, or of a list of topics, is running.
     #[inline]
-    pub fn wants_ticks(&self) -> bool {
-        !self.watched.is_empty()
-            || self.pacing.wants_ticks()
-            || !self.claims.is_empty()
-            || self.are_places_short
+    pub fn exchanges(&self) -> &Exchanges {
+        &self.exchanges
     }
 
-    /// Advances the timeouts of all connections that have one running.
-    pub fn on_tick(&mut self, cx: &mut Cx<'_>) {
-        self.grant_memory.recount(cx);
-        self.pacing.on_tick(cx);
-        self.tick_claims(cx);
-        self.close_idle(cx);
-        let mut watched = std::mem::take(&mut self.watched);
-        watched.retain(|&conn| {
-            let stays = self.tick_session(cx, conn);
-            if !stays && let Some(session) = self.sessions.get_mut(conn) {
-                session.timeouts.is_watched = false;
-            }
-            stays
-        });
-        // Closing a connection may have watched new ones.
-        watched.append(&mut self.watched);
-        self.watched = watched;
+    #[inline]
+    pub fn pacing(&self) -> &Pacing {
+        &self.pacing
     }
 
-    /// Whether the client limits are reached, for the shard or for this address. `reserved` raises both.
-    pub(super) fn is_at_connection_limit(
-        &self,
-        cx: &Cx<'_>,
-        peer: RemoteAddr,
-        reserved: u32,
-    ) -> bool {
-        let (all, from) = (self.sessions.client_count(), self.sessions.count_from(peer));
-        let config = &*cx.config;
-        all >= config.connections_max.saturating_add(reserved)
-            || from >= config.connections_per_address_max.saturating_add(reserved)
+    #[inline]
+    pub fn quotas(&self) -> &Quotas {
+        &self.quotas
     }
 
-    pub(crate) fn on_sent(&mut self, conn: Conn) {
-        let Some(session) = self.sessions.get_mut(conn) else { return };
-        session.outgoing.sent();
-        session.recount_requests();
-        session.timeouts.ticks_send = 0;
-        if session.wait == Wait::Sends && session.outgoing.pending_bytes() <= SEND_BYTES_MAX / 2 {
-            session.wait = Wait::Turn;
-            self.ready.push_back(conn);
+    #[inline]
+    pub fn metering(&mut self) -> Metering<'_> {
+        Metering { sessions: &mut self.sessions, quotas: &mut self.quotas }
+    }
+
+    #[inline]
+    pub fn exchange_runner(&mut self) -> ExchangeRunner<'_> {
+        ExchangeRunner {
+            sessions: &mut self.sessions,
+            exchanges: &mut self.exchanges,
+            pacing: &mut self.pacing,
+            denials: &mut self.denials,
+            quotas: &self.quotas,
         }
     }
 
-    pub(super) fn order_receive(&mut self, cx: &mut Cx<'_>, conn: Conn, target: Option<Piece>) {
-        let Some(session) = self.sessions.answerable(conn) else { return };
-        let reading = if target.is_some() { Reading::Own } else { Reading::Shared };
-        if reading == Reading::Shared && session.reading == Reading::Shared {
-            return;
-        }
-        session.reading = reading;
-        cx.effects.push(Effect::Receive { conn, target });
-    }
-
-    /// Orders the connection to be closed. The session and its buffers stay until `Event::Closed`.
-    pub(crate) fn close(&mut self, cx: &mut Cx<'_>, conn: Conn, after_sends: bool) {
-        let Some(session) = self.sessions.answerable(conn) else { return };
-        // Replies written in this step leave before the close.
-        let bytes = session.outgoing.flush(cx.memory, cx.effects, conn);
-        session.phase = Phase::Closing;
-        session.wait = Wait::No;
-        session.timeouts.ticks_send = 0;
-        cx.counters.bytes_out += bytes as u64;
-        cx.counters.sends += u64::from(bytes > 0);
-        cx.effects.push(Effect::Close { conn, after_sends });
-        if after_sends {
-            self.watch(conn);
+    #[inline]
+    pub fn pacer(&mut self) -> Pacer<'_> {
+        Pacer {
+            sessions: &mut self.sessions,
+            exchanges: &mut self.exchanges,
+            pacing: &mut self.pacing,
         }
     }
 
-    /// Counts ticks for this connection until none of its timeouts is running.
-    pub(super) fn watch(&mut self, conn: Conn) {
-        if let Some(session) = self.sessions.get_mut(conn)
-            && !session.timeouts.is_watched
-        {
-            session.timeouts.is_watched = true;
-            self.watched.push(conn);
+    #[inline]
+    fn responder(&mut self) -> KafkaResponder<'_> {
+        KafkaResponder {
+            sessions: &mut self.sessions,
+            exchanges: &mut self.exchanges,
+            quotas: &mut self.quotas,
         }
     }
+}
 
-    /// Advances the timeouts of a connection. Returns whether any is still running.
-    fn tick_session(&mut self, cx: &mut Cx<'_>, conn: Conn) -> bool {
-        let Some(session) = self.sessions.get_mut(conn) else { return false };
-
-        // A peer without progress has less time while its memory is needed.
-        let is_large_holder = cx.is_large_holder(session.borrowed.loan());
-        let ticks_max = |usual: u32| if is_large_holder { LARGE_HOLDER_TICKS_MAX } else { usual };
-
-        let is_sending = session.outgoing.has_sends();
-        if is_sending {
-            session.timeouts.ticks_send += 1;
-            if session.timeouts.ticks_send > ticks_max(SEND_TICKS_MAX) {
-                cx.counters.connections_stalled += 1;
-                if session.phase == Phase::Closing {
-                    // Replaces the close that waits for the sends.
-                    cx.effects.push(Effect::Close { conn, after_sends: false });
-                    return false;
-                }
-                self.close(cx, conn, false);
-                return false;
-            }
-        }
-        if session.phase == Phase::Closing {
-            return is_sending;
-        }
-        if session.phase.is_before_login() {
-            session.timeouts.ticks_hello += 1;
-            if session.timeouts.ticks_hello > HELLO_TICKS_MAX {
-                if session.kafka.is_some() && session.login.may_use_certificate(&session.transport)
-                {
-                    // The client is idle, and will not use SASL.
-                    self.log_in_without_sasl(cx, conn);
-                } else {
-                    cx.counters.connections_timed_out += 1;
-                    self.close(cx, conn, true);
-                }
-            }
-            return true;
-        }
-        let is_partial = session.incoming.held_bytes() > 0
-            || session.incoming.skip > 0
-            || session.is_within_kafka_request();
-        // The broker causes each wait, so the client's time for a frame pauses meanwhile.
-        if is_partial && session.wait == Wait::No {
-            let has_moved = session.timeouts.bytes_since_tick >= FRAME_BYTES_PER_TICK_MIN as u64;
-            session.timeouts.ticks_frame += u32::from(!has_moved);
-            session.timeouts.bytes_since_tick = 0;
-            if session.timeouts.ticks_frame > ticks_max(FRAME_TICKS_MAX) {
-                cx.counters.connections_timed_out += 1;
-                self.close(cx, conn, true);
-            }
-            return true;
-        }
-
-        let wake_client_at = session.kafka.as_ref().and_then(|kafka| kafka.wake_client_at());
-        if wake_client_at.is_some_and(|at| at <= cx.now.monotonic) {
-            self.disconnect(
-                cx,
-                conn,
-                "its transaction stands still after AddOffsetsToTxn, and librdkafka may hang",
-            );
-            return true;
-        }
-        is_sending || is_partial || wake_client_at.is_some()
-    }
-
-    pub(crate) fn flush_dirty(&mut self, cx: &mut Cx<'_>) {
-        let mut dirty: Vec<Conn> = std::mem::take(&mut self.dirty);
-        for &conn in &dirty {
-            let Some(session) = self.sessions.get_mut(conn) else { continue };
-            session.is_dirty = false;
-            let bytes = session.outgoing.flush(cx.memory, cx.effects, conn);
-            if bytes > 0 {
-                session.recount_requests();
-                session.usage.bytes_out += bytes as u64;
-                cx.counters.bytes_out += bytes as u64;
-                cx.counters.sends += 1;
-                self.watch(conn);
-            }
-        }
-        dirty.clear();
-        self.dirty = dirty;
-    }
+#[inline(never)]
+fn reply_to_shard(cx: &mut Cx<'_>, to: ShardId, token: Token, result: Result<Reply, Refusal>) {
+    let result = match result {
+        // Each shard has a pool of its own, so the entries must be copied.
+        Ok(Reply::Fetched { partitions, payload }) => Ok(Reply::Fetched {
+            partitions,
+            payload: Payload::Copied(payload.into_bytes(cx.memory)),
+        }),
+        result => result,
+    };
+    // Released by `ReplyTaken`, when the other shard has the bytes.
+    cx.hold(result.as_ref().map_or(0, Reply::transit_bytes));
+    cx.send_to_shard(to, ShardMessage::Reply { token, result });
 }

@@ -2,17 +2,19 @@
 //! broker has a cluster key, and enforces connection limits.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::Ipv6Addr;
 
 use corelog_api::refusal::REMOVED;
 use corelog_api::{Refusal, Ticket};
-use corelog_base::io::connection::{Conn, RemoteAddr};
+use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::{ErrorReply, Hello, HelloReply};
 
-use super::connections::Connections;
+use super::native::encode::{refuse_and_close, refuse_unsupported, send_error};
+use super::places::{Places, is_at_connection_limit};
+use super::quotas::Quotas;
+use super::session::table::Sessions;
 use crate::Cx;
 use crate::step::config::ShardConfig;
 use crate::wire::session::{Greeting, Phase, Role, Session, Wait, label};
@@ -57,22 +59,39 @@ fn is_only_slow(cx: &Cx<'_>, session: &Session) -> bool {
         )
 }
 
-impl Connections {
-    pub(super) fn on_hello(&mut self, cx: &mut Cx<'_>, conn: Conn, ticket: Ticket, hello: &Hello) {
+/// Answers hellos.
+pub(super) struct Greeter<'a> {
+    pub(super) sessions: &'a mut Sessions,
+    pub(super) places: &'a mut Places,
+    pub(super) quotas: &'a mut Quotas,
+}
+
+impl Greeter<'_> {
+    /// Checks a hello, and notes what it says about the client. Returns false if it has refused
+    /// the client and closed the connection.
+    pub(super) fn accept_hello(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        ticket: Ticket,
+        hello: &Hello,
+    ) -> bool {
         let Some(version) = hello.common_version() else {
-            self.refuse_unsupported(cx, conn, ticket);
-            self.close(cx, conn, true);
-            return;
+            refuse_unsupported(cx, self.sessions, conn, ticket);
+            self.sessions.close(cx, conn, true);
+            return false;
         };
         if hello.is_from_unsupported_release() {
             let refusal = Refusal::new(
                 ErrorCode::Unsupported,
                 "this client is too old for the broker: upgrade it to release 0.4.0 or later",
             );
-            return self.refuse_and_close(cx, conn, ticket, refusal);
+            refuse_and_close(cx, self.sessions, conn, ticket, refusal);
+            return false;
         }
         if cx.view.is_self_removed() {
-            return self.refuse_and_close(cx, conn, ticket, REMOVED);
+            refuse_and_close(cx, self.sessions, conn, ticket, REMOVED);
+            return false;
         }
         // A client that knew another incarnation of this broker may hold offsets that never existed here. It must look
         // up its topics again.
@@ -83,16 +102,14 @@ impl Connections {
                 ErrorCode::WrongCluster,
                 "the cluster id or the incarnation differs: look up the topics again",
             );
-            return self.refuse_and_close(cx, conn, ticket, refusal);
+            refuse_and_close(cx, self.sessions, conn, ticket, refusal);
+            return false;
         }
-        let Some(session) = self.sessions.answerable(conn) else { return };
+        let Some(session) = self.sessions.answerable(conn) else { return false };
         session.greeting = Greeting { version, replaces: hello.replaces };
         session.set_client_id(&hello.client_name);
         session.usage.software = label(&hello.client_software);
-        match cx.config.security {
-            Some(_) => self.log_in_with_hello(cx, conn, ticket, hello),
-            None => self.complete_hello(cx, conn, ticket, Vec::new()),
-        }
+        true
     }
 
     /// Opens the session of a client that has logged in or needs no login, and sends the `HelloReply`. A session that has
@@ -122,7 +139,7 @@ impl Connections {
             lifetime_ms: session.login.lifetime_ms(cx.now.monotonic),
             has_watches: true,
         };
-        self.send_message(cx, conn, ticket.number, &reply);
+        self.sessions.send_message(cx, conn, ticket.number, &reply);
     }
 
     /// Opens a session, and closes the one that it replaces. Closes the new one instead if a limit keeps it out.
@@ -132,29 +149,29 @@ impl Connections {
         let replaced = self.named(cx.config, new.greeting.replaces);
         let replaced = replaced.filter(|old| old.login.has_principal_of(&new.login));
         if replaced.is_some_and(|session| is_only_slow(cx, session)) {
-            return self.refuse_and_close(cx, conn, ticket, ONLY_SLOW);
+            return refuse_and_close(cx, self.sessions, conn, ticket, ONLY_SLOW);
         }
         // The counts include this connection and the replaced one. A replacement from the same address raises neither.
         let is_exchange = replaced.is_some_and(|session| session.peer.address == peer.address);
         let replaced = replaced.map(|session| session.conn);
         let is_full = !is_exchange
-            && self.is_at_connection_limit(cx, peer, 1 + u32::from(replaced.is_some()));
+            && is_at_connection_limit(cx, self.sessions, peer, 1 + u32::from(replaced.is_some()));
         let admitted = if is_full {
             cx.counters.connections_refused += 1;
-            Err(self.report_connection_limit(cx, peer))
+            Err(self.places.report_connection_limit(cx, self.sessions, peer))
         } else {
-            self.take_place(cx, conn, replaced.is_some())
+            self.places.take_place(cx, self.sessions, conn, replaced.is_some())
         };
         if let Err(reason) = admitted {
             let mut error = ErrorReply::new(ErrorCode::Overloaded, ticket.tag, &reason);
             error.retry_after_ms = RETRY_AFTER_MS;
-            self.send_error(cx, conn, ticket.number, &error);
-            self.close(cx, conn, true);
+            send_error(cx, self.sessions, conn, ticket.number, &error);
+            self.sessions.close(cx, conn, true);
             return;
         }
         if let Some(replaced) = replaced {
             // Late bytes of the old connection would put batches of level `none` behind newer ones.
-            self.close(cx, replaced, false);
+            self.sessions.close(cx, replaced, false);
         }
         if let Some(session) = self.sessions.answerable(conn) {
             session.phase = Phase::Open;
@@ -167,24 +184,5 @@ impl Connections {
         let session = self.sessions.at_index((name & INDEX_MASK) as usize)?;
         let is_open = session.role == Role::Client && session.phase == Phase::Open;
         (is_open && name_of(config, session.conn) == name).then_some(session)
-    }
-
-    /// Returns the limit that keeps this client out, as a sentence, and logs it once a minute.
-    pub(super) fn report_connection_limit(&mut self, cx: &Cx<'_>, peer: RemoteAddr) -> String {
-        self.are_places_short = true;
-        let address = Ipv6Addr::from(peer.address).to_canonical();
-        let (all, each) = (cx.config.connections_max, cx.config.connections_per_address_max);
-        let reason = match self.sessions.count_from(peer) >= each {
-            true => format!(
-                "too many connections from {address} ({each}: `network.connections_per_address_max`)"
-            ),
-            false => format!(
-                "too many connections ({all}: `network.connections_max`, or the limit of open files)"
-            ),
-        };
-        if self.warnings.connection_limit.is_due(cx.now.monotonic) {
-            tracing::warn!("connection rejected: {reason}");
-        }
-        reason
     }
 }

@@ -3,37 +3,43 @@
 //! ```text
 //! bytes ─ receive ─ frame ─ native::decode ─▶ Input ─▶ (dispatch, handler) ─▶ reply ─ native::encode ─ session ─ bytes
 //! ```
-//! [`Connections`] owns all of it. No other folder sees a session. Only this folder and `cluster` name a kind of frame.
+//! No other folder sees a session. Only this folder and `cluster` name a kind of frame.
 //!
-//! | file | subject |
-//! | --- | --- |
-//! | `session/` | the state and the buffers of one connection |
-//! | `connections` | opening, closing, timeouts |
-//! | `receive` | cuts bytes into frames, and shares a step fairly between connections |
-//! | `native` | the native protocol: frames to requests, and replies to frames |
-//! | `kafka` | Kafka's protocol: the buffers and turns of its requests |
-//! | `pacing` | spreads long work for Kafka's clients over turns, and shares the list of all topics |
-//! | `memory` | pauses the connections whose next request has no room, and names the payer of a request |
-//! | `places` | the share of each account in the number of connections |
-//! | `hello` | the first request of a client |
-//! | `login/` | logins of both protocols, and the end of sessions whose credential is gone |
-//! | `replies` | the count of open requests, and [`Connections::reply`], the one way out for every result |
-//! | `turns` | when a connection may handle its bytes |
-//! | `rights` | the check of each request, and the review of sessions when the rules change |
-//! | `quotas/` | limits on the load of each user and client id |
-//! | `change_log` | a log line for each administrative change |
-//! | `audit` | the events of sessions for the audit log |
-//! | `client_list` | the connections of clients, for the operator |
-//! | `links/` | connections to other brokers |
+//! An *owner* keeps its state in private fields. A *handler* has no state, and borrows the owners
+//! that its work changes. The shard holds the owners in three groups: [`Intake`] for the way in,
+//! [`Connections`] for the way out, and [`Links`] for other brokers.
+//!
+//! | file | owner | handler | subject |
+//! | --- | --- | --- | --- |
+//! | `session/` | `Sessions` | | the state, the buffers and the socket of each connection |
+//! | `turns`, `timeouts` | | | when a connection may handle its bytes, and when it is too slow |
+//! | `intake` | | | ticks, reviews and closes, which concern several owners |
+//! | `accept`, `places`, `strangers` | `Places` | `Acceptor` | each account's share of the connections |
+//! | `receive`, `memory` | `Claims` | `Receiver` | cuts bytes into frames, and pauses requests without room |
+//! | `native/` | | `Decoder` | frames to requests, and replies to frames |
+//! | `hello` | | `Greeter` | the first request of a native client |
+//! | `login/` | `Logins` | `LoginHandler` | logins of both protocols, and their end |
+//! | `kafka/` | `Exchanges` | `KafkaReader`, `ExchangeRunner`, `KafkaResponder` | Kafka's requests |
+//! | `pacing` | `Pacing` | `Pacer` | spreads long work for Kafka's clients over turns |
+//! | `quotas/` | `Quotas` | `Metering` | limits on the load of each user and client id |
+//! | `rights` | `Denials` | | the check of each request |
+//! | `loans` | | | the payer of a request's memory |
+//! | `connections` | | | open requests, and [`Connections::reply`], the one way out for every result |
+//! | `change_log` | `ChangeLog` | | a log line for each administrative change |
+//! | `audit`, `client_list` | | | sessions, as the audit log and the operator see them |
+//! | `links/` | `Links` | `Handshakes`, `LinkSender` | connections to other brokers |
 
+mod accept;
 mod audit;
 mod change_log;
 mod client_list;
 mod connections;
 mod hello;
+mod intake;
 mod kafka;
 mod links;
 mod listeners;
+pub(crate) mod loans;
 mod login;
 mod memory;
 mod native;
@@ -41,16 +47,18 @@ mod pacing;
 mod places;
 mod quotas;
 mod receive;
-mod replies;
-mod rights;
+pub(crate) mod rights;
 mod session;
+mod strangers;
+mod timeouts;
 mod turns;
-mod warnings;
 
-pub(crate) use connections::{Closed, Connections};
-pub(crate) use kafka::KafkaBatch;
-pub(crate) use links::{LinkInput, PeerMessage, PeerShard};
-pub(crate) use native::Input;
-pub(crate) use receive::{Flow, Frame, NextFrame, Unparsed};
-pub(crate) use replies::PartResult;
+pub(crate) use client_list::list_clients;
+pub(crate) use connections::{Connections, PartResult};
+pub(crate) use intake::{Closed, Intake};
+pub(crate) use kafka::reader::KafkaBatch;
+pub(crate) use links::{Handshakes, LinkInput, LinkSender, Links, PeerMessage, PeerShard};
+pub(crate) use native::decode::Input;
+pub(crate) use quotas::Throttled;
+pub(crate) use receive::{Flow, Frame, NextFrame, Receiver, Unparsed};
 pub(crate) use session::Wait;

@@ -8,7 +8,8 @@ use corelog_base::io::connection::Conn;
 use corelog_base::limits::SLICE_WORK;
 use corelog_kafka::{Need, TopicList};
 
-use super::Connections;
+use super::kafka::exchanges::Exchanges;
+use super::session::table::Sessions;
 use crate::Cx;
 use crate::step::admission::admitted_bytes;
 
@@ -23,7 +24,7 @@ const KEPT_TICKS_MAX: u32 = 10;
 
 /// The exchanges that wait for a turn or for a list.
 #[derive(Debug, Default)]
-pub(super) struct Pacing {
+pub(crate) struct Pacing {
     turns: FairQueue<Conn>,
     /// Least recently used first. Only the first incomplete list is being encoded.
     lists: Vec<SharedList>,
@@ -105,6 +106,12 @@ impl Pacing {
     fn has_answers(&self) -> bool {
         self.lists.iter().any(SharedList::has_answers)
     }
+
+    #[inline]
+    pub fn has_work(&self, cx: &Cx<'_>) -> bool {
+        !self.turns.is_empty()
+            || !self.lists.is_empty() && (self.has_answers() || self.next_to_encode(cx).is_some())
+    }
 }
 
 impl SharedList {
@@ -117,24 +124,23 @@ fn is_memory_ample(cx: &Cx<'_>) -> bool {
     cx.can_hold(cx.config.memory_bytes / 4)
 }
 
-impl Connections {
-    #[inline]
-    pub fn has_paced_work(&self, cx: &Cx<'_>) -> bool {
-        let pacing = &self.pacing;
-        !pacing.turns.is_empty()
-            || !pacing.lists.is_empty()
-                && (pacing.has_answers() || pacing.next_to_encode(cx).is_some())
-    }
+/// Does the paced work, and continues the exchanges that have waited for it.
+pub(crate) struct Pacer<'a> {
+    pub(super) sessions: &'a mut Sessions,
+    pub(super) exchanges: &'a mut Exchanges,
+    pub(super) pacing: &'a mut Pacing,
+}
 
+impl Pacer<'_> {
     /// Does the work of one turn. The exchanges that may continue become runnable.
     #[inline(never)]
-    pub fn run_paced_work(&mut self, cx: &mut Cx<'_>) {
+    pub fn run_turn(&mut self, cx: &mut Cx<'_>) {
         if let Some((_, conn)) = self.pacing.turns.pop()
             && let Some(session) = self.sessions.answerable(conn)
             && let Some(kafka) = &mut session.kafka
         {
             kafka.resume(cx, None);
-            self.make_runnable(conn);
+            self.exchanges.queue_poll(conn, kafka);
         }
 
         self.encode_slice(cx);
@@ -160,8 +166,9 @@ impl Connections {
         if shared.list.bytes() > admitted_bytes(cx.config.memory_bytes) / 2 {
             let clients = std::mem::take(&mut shared.clients);
             for &conn in clients.items() {
-                self.disconnect(
+                self.exchanges.disconnect(
                     cx,
+                    self.sessions,
                     conn,
                     "the list of all topics needs a higher memory.shard_bytes",
                 );
@@ -184,7 +191,7 @@ impl Connections {
                 && let Some(kafka) = &mut session.kafka
             {
                 kafka.resume(cx, Some(&shared.list));
-                self.make_runnable(conn);
+                self.exchanges.queue_poll(conn, kafka);
                 cx.counters.kafka_topic_lists_sent += 1;
             }
         }

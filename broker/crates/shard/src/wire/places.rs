@@ -3,14 +3,18 @@
 //! A connection takes its *place* when its account is known: at its hello, its login, or its first request. An account
 //! that has used up its share gets no further place, and loses the connections that have long been idle.
 
+use std::net::{IpAddr, Ipv6Addr};
+
 use corelog_api::Subject;
 use corelog_base::account::{Use, share};
-use corelog_base::io::connection::Conn;
+use corelog_base::io::connection::{Conn, RemoteAddr};
 use corelog_base::io::time::Nanos;
+use corelog_base::log_limit::OncePerMinute;
 
-use super::Connections;
-use super::memory::is_admin;
+use super::loans::is_admin;
+use super::session::table::Sessions;
 use super::session::{Session, Wait};
+use super::strangers::Strangers;
 use crate::Cx;
 
 /// A lower limit of connections is not divided: its reserve would be too small to help.
@@ -23,13 +27,111 @@ const IDLE_CLOSES_PER_TICK_MAX: usize = 256;
 /// The client id of the program `corelog`. Without logins, nothing else tells the operator from an application.
 const ADMIN_CLIENT_ID: &str = "corelog-cli";
 
+/// Decides which connections a shard keeps when it has too many.
+#[derive(Debug, Default)]
+pub(super) struct Places {
+    /// The connections that have no place yet.
+    strangers: Strangers,
+    /// A connection was refused since the last tick.
+    are_short: bool,
+    warning: OncePerMinute,
+}
+
 /// Number of connections that may be open without a first request. They share the places like one account.
-pub(super) fn silent_connections_max(cx: &Cx<'_>) -> usize {
+fn silent_connections_max(cx: &Cx<'_>) -> usize {
     let places = &cx.ledgers.connections;
     share::ceiling(places.capacity(), places.held()).max(SHARED_PLACES_MIN)
 }
 
-impl Connections {
+/// Number of connections above `connections_max` that may wait for their hello or login.
+pub(super) fn spare_connections(cx: &Cx<'_>) -> u32 {
+    (cx.config.connections_max / 16).clamp(2, 64)
+}
+
+/// Whether the client limits are reached, for the shard or for this address. `reserved` raises both.
+pub(super) fn is_at_connection_limit(
+    cx: &Cx<'_>,
+    sessions: &Sessions,
+    peer: RemoteAddr,
+    reserved: u32,
+) -> bool {
+    let (all, from) = (sessions.client_count(), sessions.count_from(peer));
+    let config = &*cx.config;
+    all >= config.connections_max.saturating_add(reserved)
+        || from >= config.connections_per_address_max.saturating_add(reserved)
+}
+
+impl Places {
+    /// Counts a new session as a stranger until its login. Closes another one if there are too many.
+    pub(super) fn await_login(
+        &mut self,
+        cx: &mut Cx<'_>,
+        sessions: &mut Sessions,
+        conn: Conn,
+        address: IpAddr,
+    ) {
+        // Strangers get only the descriptors that users leave free.
+        let places = cx.config.connections_max.saturating_add(spare_connections(cx));
+        let free = places.saturating_sub(sessions.client_count()) as usize;
+        let count_max = free.min(Strangers::count_max(cx.config.memory_bytes));
+        self.add_stranger(cx, sessions, conn, address, count_max);
+    }
+
+    /// The same for a client that needs no login. Only its first request names its account.
+    pub(super) fn await_first_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        sessions: &mut Sessions,
+        conn: Conn,
+        address: IpAddr,
+    ) {
+        let count_max = silent_connections_max(cx);
+        self.add_stranger(cx, sessions, conn, address, count_max);
+    }
+
+    fn add_stranger(
+        &mut self,
+        cx: &mut Cx<'_>,
+        sessions: &mut Sessions,
+        conn: Conn,
+        address: IpAddr,
+        count_max: usize,
+    ) {
+        if let Some(evicted) = self.strangers.insert(address, conn, count_max) {
+            cx.counters.connections_refused += 1;
+            sessions.close(cx, evicted, false);
+        }
+    }
+
+    /// A session has named its account, has turned out to be a broker, or is closed.
+    pub(super) fn forget_stranger(&mut self, session: &Session) {
+        self.strangers.remove(session.peer.socket_address().ip(), session.conn);
+    }
+
+    /// Returns the limit that keeps this client out, as a sentence, and logs it once a minute.
+    pub(super) fn report_connection_limit(
+        &mut self,
+        cx: &Cx<'_>,
+        sessions: &Sessions,
+        peer: RemoteAddr,
+    ) -> String {
+        self.are_short = true;
+        let address = Ipv6Addr::from(peer.address).to_canonical();
+        let (all, each) = (cx.config.connections_max, cx.config.connections_per_address_max);
+        let reason = match sessions.count_from(peer) >= each {
+            true => format!(
+                "too many connections from {address} ({each}: `network.connections_per_address_max`)"
+            ),
+            false => format!(
+                "too many connections ({all}: `network.connections_max`, or the limit of open files)"
+            ),
+        };
+        if self.warning.is_due(cx.now.monotonic) {
+            tracing::warn!("connection rejected: {reason}");
+        }
+        reason
+    }
+
     /// Gives a connection its place, if it has none. `is_replacement`: the client gives up another connection for it.
     ///
     /// # Errors
@@ -38,14 +140,16 @@ impl Connections {
     pub(super) fn take_place(
         &mut self,
         cx: &mut Cx<'_>,
+        sessions: &mut Sessions,
         conn: Conn,
         is_replacement: bool,
     ) -> Result<(), String> {
-        self.forget_stranger(conn);
-        let Some(session) = self.sessions.get_mut(conn).filter(|session| session.place.is_none())
-        else {
+        let Some(session) = sessions.get_mut(conn) else { return Ok(()) };
+        self.forget_stranger(session);
+        if session.place.is_some() {
             return Ok(());
-        };
+        }
+
         let places = &cx.ledgers.connections;
         let mut place = places.charge(session.borrowed.loan().account(), Use::Connections);
 
@@ -62,21 +166,21 @@ impl Connections {
         }
 
         cx.counters.connections_refused += 1;
-        self.are_places_short = true;
+        self.are_short = true;
         let reason = format!(
             "too many connections of {} ({}: its share of `network.connections_max`, or of the limit of open files)",
             place.account(),
             place.held_by_account()
         );
-        if self.warnings.connection_limit.is_due(cx.now.monotonic) {
+        if self.warning.is_due(cx.now.monotonic) {
             tracing::warn!("connection rejected: {reason}");
         }
         Err(reason)
     }
 
     /// Closes idle connections of the accounts without room, if a connection was refused since the last tick.
-    pub(super) fn close_idle(&mut self, cx: &mut Cx<'_>) {
-        if !std::mem::take(&mut self.are_places_short) {
+    pub(super) fn close_idle(&mut self, cx: &mut Cx<'_>, sessions: &mut Sessions) {
+        if !std::mem::take(&mut self.are_short) {
             return;
         }
         let few = share::small(cx.ledgers.connections.capacity());
@@ -85,12 +189,17 @@ impl Connections {
             place.is_some_and(|place| place.room() == 0 && place.held_by_account() > few)
                 && is_idle(cx, session)
         };
-        let surplus = self.sessions.iter().filter(is_surplus).take(IDLE_CLOSES_PER_TICK_MAX);
+        let surplus = sessions.iter().filter(is_surplus).take(IDLE_CLOSES_PER_TICK_MAX);
 
         for conn in surplus.map(|session| session.conn).collect::<Vec<_>>() {
             cx.counters.connections_idle_closed += 1;
-            self.close(cx, conn, true);
+            sessions.close(cx, conn, true);
         }
+    }
+
+    #[inline]
+    pub(super) fn wants_ticks(&self) -> bool {
+        self.are_short
     }
 }
 

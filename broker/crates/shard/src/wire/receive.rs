@@ -18,18 +18,19 @@ use corelog_api::{Refusal, Ticket};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::{
-    FRAME_BYTES_HARD, FRAME_BYTES_PRE_HELLO, FRAMES_MALFORMED_MAX, FRAMES_UNSUPPORTED_MAX,
-    SEND_BYTES_MAX, SEND_BYTES_MAX_LOW_MEMORY, SLOT_BYTES_MIN,
+    FRAME_BYTES_HARD, FRAME_BYTES_PRE_HELLO, FRAMES_UNSUPPORTED_MAX, SEND_BYTES_MAX,
+    SEND_BYTES_MAX_LOW_MEMORY, SLOT_BYTES_MIN,
 };
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{
     FRAME_HEADER_BYTES, FrameError, FrameHeader, FrameKind, UnsupportedFrame,
 };
 
-use super::Connections;
-use super::memory::{Grant, buffer_bytes};
+use super::memory::{Claims, Grant, buffer_bytes, limit_paused_bytes};
+use super::native::encode::{refuse_unsupported, send_refusal};
 use super::native::ticket_of;
 use super::session::borrowed::Claim;
+use super::session::table::Sessions;
 use super::session::{Phase, Reading, Role, Session, Wait};
 use crate::Cx;
 use crate::step::effect::Effect;
@@ -95,7 +96,7 @@ pub(crate) enum NextFrame {
     BatchRefused {
         bytes: u32,
     },
-    /// No more frames can be handled now. The caller calls [`Connections::end_parse`].
+    /// No more frames can be handled now. The caller calls [`Receiver::end_parse`].
     Stop,
 }
 
@@ -190,7 +191,13 @@ impl Unparsed {
     }
 }
 
-impl Connections {
+/// Cuts the bytes of connections into frames, and keeps those that must wait.
+pub(crate) struct Receiver<'a> {
+    pub(super) sessions: &'a mut Sessions,
+    pub(super) claims: &'a mut Claims,
+}
+
+impl Receiver<'_> {
     /// Takes bytes from the driver. Returns what can be parsed now.
     #[inline]
     pub fn on_received(&mut self, cx: &mut Cx<'_>, conn: Conn, piece: Piece) -> Option<Unparsed> {
@@ -240,11 +247,6 @@ impl Connections {
         }
     }
 
-    /// Whether a connection still waits for this reason.
-    pub fn is_waiting(&self, conn: Conn, wait: Wait) -> bool {
-        self.sessions.get(conn).is_some_and(|session| !session.is_closing() && session.wait == wait)
-    }
-
     /// Gives a waiting connection its turn, and returns its bytes.
     pub fn resume(&mut self, cx: &Cx<'_>, conn: Conn) -> Option<Unparsed> {
         let session = self.sessions.answerable(conn)?;
@@ -290,7 +292,7 @@ impl Connections {
 
             let frame_bytes = header.frame_bytes();
             if frame_bytes > rest {
-                match self.claim(cx, conn, buffer_bytes(frame_bytes), rest) {
+                match self.claims.claim(cx, self.sessions, conn, buffer_bytes(frame_bytes), rest) {
                     Grant::Now => return unparsed.stop(ParseEnd::Partial(frame_bytes)),
                     Grant::Later => return unparsed.stop(ParseEnd::Waiting(Wait::Memory)),
                     Grant::Refused => {}
@@ -301,7 +303,7 @@ impl Connections {
                 session.incoming.skip = (frame_bytes - rest) as u64;
                 session.borrowed.set_claim(Claim::None);
                 unparsed.used += rest;
-                self.send_refusal(cx, conn, ticket_of(&header), OVERLOADED);
+                send_refusal(cx, self.sessions, conn, ticket_of(&header), OVERLOADED);
                 if header.kind == FrameKind::Produce {
                     return NextFrame::BatchRefused { bytes: header.payload_len };
                 }
@@ -357,9 +359,9 @@ impl Connections {
             ParseEnd::Empty => {
                 session.wait = Wait::No;
                 let is_skipping = session.incoming.skip > 0;
-                self.order_receive(cx, conn, None);
+                self.sessions.order_receive(cx, conn, None);
                 if is_skipping {
-                    self.watch(conn);
+                    self.sessions.watch(conn);
                 }
             }
             ParseEnd::Partial(frame_bytes) => {
@@ -368,8 +370,8 @@ impl Connections {
                 let is_roomy =
                     !session.phase.is_before_login() && cx.can_hold(cx.config.memory_bytes / 4);
                 let target = session.incoming.target(cx.memory, frame_bytes, is_roomy);
-                self.order_receive(cx, conn, Some(target));
-                self.watch(conn);
+                self.sessions.order_receive(cx, conn, Some(target));
+                self.sessions.watch(conn);
             }
             ParseEnd::Waiting(wait) => {
                 session.wait = wait;
@@ -385,7 +387,7 @@ impl Connections {
                     session.incoming.shrink(cx.memory);
                 }
                 if wait == Wait::Turn {
-                    self.ready.push_back(conn);
+                    self.sessions.queue_turn(conn);
                 }
             }
         }
@@ -401,7 +403,7 @@ impl Connections {
             _ => false,
         };
         if needs_limit {
-            self.limit_paused_bytes(cx, conn);
+            limit_paused_bytes(cx, self.sessions, conn);
         }
         used
     }
@@ -423,7 +425,13 @@ impl Connections {
                     ErrorCode::FrameTooLarge,
                     "the frame exceeds `network.frame_bytes_max`",
                 );
-                self.send_refusal(cx, conn, Ticket { number: correlation, tag: kind }, refusal);
+                send_refusal(
+                    cx,
+                    self.sessions,
+                    conn,
+                    Ticket { number: correlation, tag: kind },
+                    refusal,
+                );
             }
             FrameError::ControlCrc { correlation } => {
                 cx.counters.frames_malformed += 1;
@@ -431,13 +439,19 @@ impl Connections {
                     ErrorCode::Malformed,
                     "the checksum of the control part does not match",
                 );
-                self.send_refusal(cx, conn, Ticket { number: correlation, tag: 0 }, refusal);
+                send_refusal(
+                    cx,
+                    self.sessions,
+                    conn,
+                    Ticket { number: correlation, tag: 0 },
+                    refusal,
+                );
             }
             FrameError::Incomplete { .. } | FrameError::HeaderCrc | FrameError::Magic => {
                 cx.counters.frames_garbled += 1;
             }
         }
-        self.close(cx, conn, true);
+        self.sessions.close(cx, conn, true);
         rest
     }
 
@@ -448,35 +462,23 @@ impl Connections {
         frame: UnsupportedFrame,
         rest: usize,
     ) -> usize {
-        self.refuse_unsupported(cx, conn, Ticket { number: frame.correlation, tag: frame.kind });
+        refuse_unsupported(
+            cx,
+            self.sessions,
+            conn,
+            Ticket { number: frame.correlation, tag: frame.kind },
+        );
         let Some(session) = self.sessions.answerable(conn) else { return rest };
         session.bad_frames.unsupported += 1;
         if session.phase.is_before_login()
             && session.bad_frames.unsupported >= FRAMES_UNSUPPORTED_MAX
         {
-            self.close(cx, conn, true);
+            self.sessions.close(cx, conn, true);
             return rest;
         }
         let whole = FRAME_HEADER_BYTES as u64 + frame.skip_bytes;
         let used = whole.min(rest as u64);
         session.incoming.skip = whole - used;
         used as usize
-    }
-
-    /// Refuses a frame whose control part violates a rule of its kind.
-    pub(super) fn on_malformed(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        ticket: Ticket,
-        reason: &'static str,
-    ) {
-        cx.counters.frames_malformed += 1;
-        self.send_refusal(cx, conn, ticket, Refusal::new(ErrorCode::Malformed, reason));
-        let Some(session) = self.sessions.answerable(conn) else { return };
-        session.bad_frames.malformed += 1;
-        if session.phase.is_before_login() || session.bad_frames.malformed >= FRAMES_MALFORMED_MAX {
-            self.close(cx, conn, true);
-        }
     }
 }

@@ -10,10 +10,9 @@ use corelog_base::account::Account;
 use corelog_base::io::connection::Conn;
 use corelog_base::limits::{BLOCK_BYTES, SLICE_WORK, SLOT_BYTES_MIN};
 
-use super::Connections;
+use super::session::table::Sessions;
 use super::session::{Role, Session, Wait};
 use crate::Cx;
-use crate::step::turns::{Demand, Turn};
 use crate::step::work::{Inflow, Payer};
 
 /// Work of one connection in its turn. Several connections of an account fit into a slice.
@@ -79,24 +78,24 @@ impl Session {
     }
 }
 
-impl Connections {
+impl Sessions {
     /// Charges work that a connection has caused outside of a turn.
     #[inline]
     pub fn charge_work(&self, cx: &mut Cx<'_>, conn: Conn, work: u64) {
-        let payer = self.sessions.get(conn).and_then(|session| session.work.payer.as_ref());
+        let payer = self.get(conn).and_then(|session| session.work.payer.as_ref());
         if let Some(payer) = payer {
             cx.work.charge(cx.now.monotonic, payer, work);
         }
     }
 
     pub fn paying_account(&self, conn: Conn) -> Account {
-        self.sessions.get(conn).map(Session::paying_account).unwrap_or_default()
+        self.get(conn).map(Session::paying_account).unwrap_or_default()
     }
 
     /// Whether a batch belongs to a bulk load. A small one on a quiet connection does not, whatever else its account sends.
     #[inline]
     pub fn is_bulk(&self, cx: &Cx<'_>, caller: Caller, batch_bytes: u32) -> bool {
-        let Some(session) = caller.conn().and_then(|conn| self.sessions.get(conn)) else {
+        let Some(session) = caller.conn().and_then(|conn| self.get(conn)) else {
             return false;
         };
         let now = cx.now.monotonic;
@@ -105,28 +104,18 @@ impl Connections {
         inflow.is_bulk(now) || is_account_bulk && batch_bytes as usize > BLOCK_BYTES
     }
 
-    /// The demand of the connections that wait for their turn.
-    #[inline]
-    pub fn demand(&self) -> Demand {
-        self.ready.demand()
-    }
-
-    /// Takes the connection whose turn it is.
-    pub fn begin_turn(&mut self, cx: &mut Cx<'_>) -> Option<(Turn, Conn)> {
-        self.ready.begin(cx, |conn| self.sessions.get(*conn).map(Session::paying_account))
-    }
-
-    pub fn end_turn(&mut self, cx: &mut Cx<'_>, turn: Turn) {
-        self.ready.end(cx, turn);
+    /// Whether a connection still waits for this reason.
+    pub fn is_waiting(&self, conn: Conn, wait: Wait) -> bool {
+        self.get(conn).is_some_and(|session| !session.is_closing() && session.wait == wait)
     }
 
     /// The helper thread has inspected a batch of this connection.
     pub fn on_inspected(&mut self, conn: Conn) {
-        if let Some(session) = self.sessions.answerable(conn)
+        if let Some(session) = self.answerable(conn)
             && session.wait == Wait::Inspection
         {
             session.wait = Wait::Turn;
-            self.ready.push_back(conn);
+            self.queue_turn(conn);
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::lanes::Lanes;
 use crate::lanes::batch::NewBatch;
 use crate::lanes::lane::Lane;
 use crate::step::loan::Loan;
-use crate::wire::Connections;
+use crate::wire::{Connections, loans};
 use crate::{Cx, LaneIndex};
 
 /// Pause before the coordinator is asked again.
@@ -222,7 +222,8 @@ impl Participants {
             admission,
             sender,
         };
-        let loan = connections.loan_for_write(cx, new.caller, &join_request.sender);
+        let loan =
+            loans::loan_for_write(cx, connections.sessions(), new.caller, &join_request.sender);
         let write = WaitingWrite::new(cx, join_request, batch.partition, Work::Batch(new), loan);
         self.push(cx, connections, lanes, lane, write);
     }

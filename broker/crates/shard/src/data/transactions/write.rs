@@ -28,6 +28,7 @@ use crate::data::produce::batch_refusal;
 use crate::lanes::batch::{CheckedBatch, NewBatch};
 use crate::lanes::inspection::Inspected;
 use crate::route::unknown_partition;
+use crate::wire::loans;
 use crate::{Cx, LaneIndex};
 
 const NOT_ONE_LANE: Refusal = Refusal::new(
@@ -129,7 +130,8 @@ impl ParticipantHandler<'_> {
             inspection: Inspection::Passed(0),
         };
 
-        let loan = self.connections.loan_for_write(cx, caller, &join_request.sender);
+        let loan =
+            loans::loan_for_write(cx, self.connections.sessions(), caller, &join_request.sender);
         let write = WaitingWrite::new(cx, join_request, partition, Work::Job(Box::new(job)), loan);
         self.participants.push(cx, self.connections, self.lanes, lane, write);
     }

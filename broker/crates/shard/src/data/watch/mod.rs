@@ -32,7 +32,7 @@ use crate::lanes::partitions::Partitions;
 use crate::route::reading_shard;
 use crate::step::loan::Loan;
 use crate::step::message::{ShardMessage, WatchMessage};
-use crate::wire::Connections;
+use crate::wire::{Connections, rights};
 
 /// Limits for one step. The rest continues in the next turn.
 const CHECKS_PER_STEP: usize = 1_024;
@@ -82,7 +82,7 @@ impl WatchHandler<'_> {
         cx.counters.watches += 1;
 
         // Rights are checked when a partition is added. Under other rules the client must add them all again (I21).
-        let subject = self.connections.subject_of(caller);
+        let subject = rights::subject_of(self.connections.sessions(), caller);
         let account = subject.account();
         if !self.watches.inboxes.open(cx, conn, subject) {
             self.watches.inboxes.fail(conn, RIGHTS_CHANGED);

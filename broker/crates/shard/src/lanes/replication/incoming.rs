@@ -13,7 +13,7 @@ use corelog_replica::{Append, LaneMessage, Replica};
 
 use crate::Cx;
 use crate::lanes::lane::Lane;
-use crate::wire::Connections;
+use crate::wire::LinkSender;
 
 /// Entries that wait for room in the log.
 #[derive(Default)]
@@ -187,11 +187,11 @@ impl Lane {
     }
 
     /// Sends the acknowledgment that this follower owes its leader, if one is due.
-    pub fn send_due_ack(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+    pub fn send_due_ack(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>) {
         let Some(context) = &mut self.replica_context else { return };
         let ack = context.replica_mut().and_then(|replica| replica.poll_ack(&self.log));
         if let Some((to, epoch, message)) = ack {
-            self.send_message(cx, connections, to, epoch, &message, &[]);
+            self.send_message(cx, links, to, epoch, &message, &[]);
         }
     }
 
@@ -212,14 +212,14 @@ impl Lane {
     }
 
     /// While tombstones wait for it, a follower reports how far it has compacted, and the leader collects the reports.
-    pub fn exchange_purged_round(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+    pub fn exchange_purged_round(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>) {
         let Some(round) = self.log.purged_round() else { return };
         if let Some(leader) = self.leader() {
             let lowest = leader.followers.iter().map(|follower| follower.purged_round).min();
             self.log.set_purged_by_followers(lowest.unwrap_or(round));
         } else if let Some(follower) = self.replica_mut().and_then(|replica| replica.follower()) {
             let (to, epoch) = (follower.leader, follower.epoch);
-            self.send_message(cx, connections, to, epoch, &LaneMessage::Purged { round }, &[]);
+            self.send_message(cx, links, to, epoch, &LaneMessage::Purged { round }, &[]);
         }
     }
 

@@ -18,7 +18,7 @@ use corelog_replica::LaneMessage;
 
 use crate::Cx;
 use crate::lanes::lane::Lane;
-use crate::wire::Connections;
+use crate::wire::LinkSender;
 
 /// The repair of this replica's log, and the repair requests of other replicas that wait for a disk read.
 #[derive(Debug, Default)]
@@ -96,7 +96,7 @@ impl Lane {
     pub(crate) fn on_missing_entry(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         lsn: Lsn,
     ) {
         let since = cx.now.monotonic;
@@ -109,12 +109,12 @@ impl Lane {
             has_other_version: false,
             header: None,
         });
-        self.request_missing_entry(cx, connections);
+        self.request_missing_entry(cx, links);
     }
 
     /// Requests the missing entry from the replicas that have not answered. Repeated with each tick, since messages may
     /// be lost. Gives the entry up after the second round of misses.
-    pub fn request_missing_entry(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+    pub fn request_missing_entry(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>) {
         if self.repair().is_none_or(|repair| repair.missing.is_none()) {
             return;
         }
@@ -146,7 +146,7 @@ impl Lane {
 
         for to in unanswered {
             let message = LaneMessage::RepairRequest { lsn };
-            self.send_message(cx, connections, to, Epoch(0), &message, &[]);
+            self.send_message(cx, links, to, Epoch(0), &message, &[]);
         }
     }
 
@@ -218,7 +218,7 @@ impl Lane {
     pub fn on_repair_data(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         from: BrokerId,
         lsn: Lsn,
         entry: Piece,
@@ -245,7 +245,7 @@ impl Lane {
             if is_version && !self.log.is_dormant() && lsn < self.log.cleanable_end() {
                 return self.give_up_entry(cx);
             }
-            self.on_repair_miss(cx, connections, from, lsn, false, None);
+            self.on_repair_miss(cx, links, from, lsn, false, None);
         }
     }
 
@@ -253,7 +253,7 @@ impl Lane {
     pub fn on_repair_miss(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         from: BrokerId,
         lsn: Lsn,
         had_it: bool,
@@ -267,7 +267,7 @@ impl Lane {
         missing.misses.push(Miss { broker: from, had_it, received_at });
         missing.header = missing.header.or(header.filter(|header| header.lsn == lsn));
         if others.iter().all(|other| missing.has_missed(*other)) {
-            self.request_missing_entry(cx, connections);
+            self.request_missing_entry(cx, links);
         }
     }
 
@@ -276,17 +276,17 @@ impl Lane {
     pub fn on_repair_request(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         to: BrokerId,
         lsn: Lsn,
     ) {
         if let Some((_, header)) = self.log.missing_entry().filter(|(needed, _)| *needed == lsn) {
-            return self.send_repair_miss(cx, connections, to, lsn, true, header);
+            return self.send_repair_miss(cx, links, to, lsn, true, header);
         }
         match self.log.salvaged_entry(cx.memory, lsn) {
-            Some(Ok(entry)) => return self.send_repair_data(cx, connections, to, lsn, &entry),
+            Some(Ok(entry)) => return self.send_repair_data(cx, links, to, lsn, &entry),
             Some(Err(header)) => {
-                return self.send_repair_miss(cx, connections, to, lsn, true, Some(header));
+                return self.send_repair_miss(cx, links, to, lsn, true, Some(header));
             }
             None => {}
         }
@@ -295,7 +295,7 @@ impl Lane {
         let was_unreadable = self.log.corruption_at(lsn).is_some();
         let mut pieces = Vec::new();
         match self.log.read_entry(&mut cx.io(), lsn, &mut pieces) {
-            LaneRead::Ready { .. } => self.send_repair_pieces(cx, connections, to, lsn, pieces),
+            LaneRead::Ready { .. } => self.send_repair_pieces(cx, links, to, lsn, pieces),
             LaneRead::Waiting(read) => {
                 if let Some(repair) = self.repair() {
                     repair.reads.push(RepairRead { read, to, lsn, was_unreadable });
@@ -304,9 +304,9 @@ impl Lane {
             // This log ends below the entry, and no repair will extend it.
             LaneRead::AtEnd if lsn >= self.log.next_lsn() && !self.log.is_repairing() => {
                 let had_it = self.log.acked_bound().end > lsn;
-                self.send_repair_miss(cx, connections, to, lsn, had_it, None);
+                self.send_repair_miss(cx, links, to, lsn, had_it, None);
             }
-            LaneRead::Gone { .. } => self.send_repair_miss(cx, connections, to, lsn, true, None),
+            LaneRead::Gone { .. } => self.send_repair_miss(cx, links, to, lsn, true, None),
             LaneRead::AtEnd | LaneRead::Busy | LaneRead::Failed | LaneRead::Unreadable { .. } => {}
         }
     }
@@ -315,7 +315,7 @@ impl Lane {
     pub fn on_repair_read(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         read: ReadId,
         answer: LaneRead,
         pieces: Vec<Piece>,
@@ -327,9 +327,9 @@ impl Lane {
         let Some(RepairRead { to, lsn, was_unreadable, .. }) = found else { return Some(pieces) };
         match answer {
             LaneRead::Unreadable { lsn: unreadable, .. } if unreadable == lsn && was_unreadable => {
-                self.send_repair_miss(cx, connections, to, lsn, true, None);
+                self.send_repair_miss(cx, links, to, lsn, true, None);
             }
-            _ => self.send_repair_pieces(cx, connections, to, lsn, pieces),
+            _ => self.send_repair_pieces(cx, links, to, lsn, pieces),
         }
         None
     }
@@ -337,7 +337,7 @@ impl Lane {
     fn send_repair_pieces(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         to: BrokerId,
         lsn: Lsn,
         pieces: Vec<Piece>,
@@ -348,14 +348,14 @@ impl Lane {
             cx.memory.release(piece.slot);
         }
         if !entry.is_empty() {
-            self.send_repair_data(cx, connections, to, lsn, &entry);
+            self.send_repair_data(cx, links, to, lsn, &entry);
         }
     }
 
     fn send_repair_data(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         to: BrokerId,
         lsn: Lsn,
         entry: &[u8],
@@ -363,17 +363,17 @@ impl Lane {
         let Ok(header) = EntryHeader::decode(entry) else { return };
         let body = entry.get(ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + header.body_len as usize);
         if body.is_some_and(|body| header.is_lost(body)) {
-            self.send_repair_miss(cx, connections, to, lsn, true, Some(header));
+            self.send_repair_miss(cx, links, to, lsn, true, Some(header));
         } else {
             let message = LaneMessage::RepairData { lsn };
-            self.send_with_bytes(cx, connections, to, Epoch(0), &message, entry);
+            self.send_with_bytes(cx, links, to, Epoch(0), &message, entry);
         }
     }
 
     fn send_repair_miss(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         to: BrokerId,
         lsn: Lsn,
         had_it: bool,
@@ -382,27 +382,27 @@ impl Lane {
         let header = header.map(|header| header.encode());
         let header = header.as_ref().map_or(&[][..], |header| header);
         let message = LaneMessage::RepairMiss { lsn, had_it };
-        self.send_with_bytes(cx, connections, to, Epoch(0), &message, header);
+        self.send_with_bytes(cx, links, to, Epoch(0), &message, header);
     }
 
     /// Sends a message with a copy of `payload`.
     pub(super) fn send_with_bytes(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         to: BrokerId,
         epoch: Epoch,
         message: &LaneMessage,
         payload: &[u8],
     ) {
         if payload.is_empty() {
-            self.send_message(cx, connections, to, epoch, message, &[]);
+            self.send_message(cx, links, to, epoch, message, &[]);
             return;
         }
         let slot = cx.memory.allocate(payload.len());
         cx.memory.bytes_mut(slot)[..payload.len()].copy_from_slice(payload);
         let piece = Piece::new(slot, 0, payload.len());
-        self.send_message(cx, connections, to, epoch, message, &[piece]);
+        self.send_message(cx, links, to, epoch, message, &[piece]);
         cx.memory.release(slot);
     }
 }

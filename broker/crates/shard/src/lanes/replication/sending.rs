@@ -16,7 +16,7 @@ use corelog_replica::{Append, ExpectedRead, LaneMessage, Progress};
 use crate::Cx;
 use crate::lanes::Lanes;
 use crate::lanes::lane::Lane;
-use crate::wire::Connections;
+use crate::wire::LinkSender;
 
 /// A disk read for a follower that is behind.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +54,7 @@ impl Lane {
     pub fn send_message(
         &self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         to: BrokerId,
         epoch: Epoch,
         message: &LaneMessage,
@@ -62,7 +62,7 @@ impl Lane {
     ) -> bool {
         let Some(shard) = peer_shard(cx, to, self.id) else { return false };
         let control = message.encode(self.id, epoch);
-        connections.send_lane_message(cx, to, shard, &control, payload)
+        links.send_lane_message(cx, to, shard, &control, payload)
     }
 
     /// Whether a follower may be sent entries that it lacks.
@@ -73,11 +73,11 @@ impl Lane {
     }
 
     /// Sends missing entries to the lane's followers, as far as their windows allow.
-    pub fn replicate(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) -> LeaderState {
+    pub fn replicate(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>) -> LeaderState {
         let leader = self.leader().filter(|leader| leader.epoch_start.is_some());
         for at in 0..leader.map_or(0, |leader| leader.followers.len()) {
             loop {
-                match self.send_next_entries(cx, connections, at) {
+                match self.send_next_entries(cx, links, at) {
                     Next::Entries => {}
                     Next::Wait => break,
                     Next::StepDown => return LeaderState::MustStepDown,
@@ -91,7 +91,7 @@ impl Lane {
     fn send_next_entries(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         at: usize,
     ) -> Next {
         let Some(leader) = self.leader() else { return Next::Wait };
@@ -104,7 +104,7 @@ impl Lane {
 
         let shard = peer_shard(cx, to, self.id);
         if window == 0
-            || shard.is_none_or(|shard| !connections.has_peer_room(to, shard))
+            || shard.is_none_or(|shard| !links.has_peer_room(to, shard))
             || self
                 .follower_reads()
                 .is_some_and(|reads| reads.iter().any(|pending| pending.to == to))
@@ -120,7 +120,7 @@ impl Lane {
         let mut pieces = Vec::new();
         match self.log.read_lane(&mut cx.io(), from, bytes_max, &mut pieces) {
             LaneRead::Ready { end, .. } => {
-                if self.send_entries(cx, connections, to, from, end, pieces) {
+                if self.send_entries(cx, links, to, from, end, pieces) {
                     return Next::Entries;
                 }
             }
@@ -178,7 +178,7 @@ impl Lane {
     pub fn on_follower_read(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         read: ReadId,
         first: Lsn,
         answer: LaneRead,
@@ -194,11 +194,11 @@ impl Lane {
 
         match (expected, answer) {
             (Some((to, epoch, ExpectedRead::Snapshot)), LaneRead::Ready { .. }) => {
-                self.send_snapshot(cx, connections, to, epoch, first, pieces);
+                self.send_snapshot(cx, links, to, epoch, first, pieces);
                 return LeaderState::Fit;
             }
             (Some((to, _, ExpectedRead::Entries)), LaneRead::Ready { end, .. }) => {
-                self.send_entries(cx, connections, to, first, end, pieces);
+                self.send_entries(cx, links, to, first, end, pieces);
                 return LeaderState::Fit;
             }
             _ => pieces.iter().for_each(|piece| cx.memory.release(piece.slot)),
@@ -223,7 +223,7 @@ impl Lane {
     fn send_snapshot(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         to: BrokerId,
         epoch: Epoch,
         first: Lsn,
@@ -239,7 +239,7 @@ impl Lane {
                 "the lane's snapshot is too large to be sent: the follower cannot catch up"
             );
         } else {
-            self.send_message(cx, connections, to, epoch, &message, &pieces);
+            self.send_message(cx, links, to, epoch, &message, &pieces);
         }
         pieces.iter().for_each(|piece| cx.memory.release(piece.slot));
     }
@@ -248,7 +248,7 @@ impl Lane {
     fn send_entries(
         &mut self,
         cx: &mut Cx<'_>,
-        connections: &mut Connections,
+        links: &mut LinkSender<'_>,
         to: BrokerId,
         first: Lsn,
         end: Lsn,
@@ -261,7 +261,7 @@ impl Lane {
         let is_sent = append.is_some_and(|(epoch, append)| {
             let may_linger = self.log.is_lingering(first);
             let message = LaneMessage::Append(Append { may_linger, ..append });
-            self.send_message(cx, connections, to, epoch, &message, &pieces)
+            self.send_message(cx, links, to, epoch, &message, &pieces)
         });
         let bytes: u32 = pieces.iter().map(|piece| piece.len).sum();
         pieces.iter().for_each(|piece| cx.memory.release(piece.slot));
@@ -276,21 +276,16 @@ impl Lane {
     }
 
     /// Tells a follower with a full disk which of its records have expired.
-    pub fn send_log_starts(
-        &mut self,
-        cx: &mut Cx<'_>,
-        connections: &mut Connections,
-        to: BrokerId,
-    ) {
+    pub fn send_log_starts(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>, to: BrokerId) {
         if let Some(epoch) = self.replica_mut().and_then(|replica| replica.serving_epoch()) {
             let body = self.log.committed_log_starts();
             let message = LaneMessage::LogStarts { cleanable_end: self.log.cleanable_end() };
-            self.send_with_bytes(cx, connections, to, epoch, &message, &body);
+            self.send_with_bytes(cx, links, to, epoch, &message, &body);
         }
     }
 
     /// Sends the committed LSN to followers that are due it.
-    pub fn send_commit_updates(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
+    pub fn send_commit_updates(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>) {
         let now = cx.now.monotonic;
         let Some(leader) = self.leader() else { return };
         for (to, next) in leader.due_commit_updates(self.log.is_disk_full(), now) {
@@ -299,14 +294,14 @@ impl Lane {
                 context.replica_mut()?.append_message(to, next, &self.log, now)
             });
             if let Some((epoch, append)) = append {
-                self.send_message(cx, connections, to, epoch, &LaneMessage::Append(append), &[]);
+                self.send_message(cx, links, to, epoch, &LaneMessage::Append(append), &[]);
             }
         }
     }
 }
 
 /// Tells every shard that shares a lane with this one that this broker is alive.
-pub fn send_heartbeats(cx: &mut Cx<'_>, lanes: &Lanes, connections: &mut Connections) {
+pub fn send_heartbeats(cx: &mut Cx<'_>, lanes: &Lanes, links: &mut LinkSender<'_>) {
     let mut peers = BTreeSet::new();
     for lane in lanes.iter().filter(|lane| lane.replica_context.is_some()) {
         let Some(record) = cx.view.lane(lane.id) else { continue };
@@ -317,6 +312,6 @@ pub fn send_heartbeats(cx: &mut Cx<'_>, lanes: &Lanes, connections: &mut Connect
     }
     let heartbeat = LaneMessage::Heartbeat.encode(LaneId::METADATA, Epoch(0));
     for (broker, shard) in peers {
-        connections.send_lane_message(cx, broker, shard, &heartbeat, &[]);
+        links.send_lane_message(cx, broker, shard, &heartbeat, &[]);
     }
 }

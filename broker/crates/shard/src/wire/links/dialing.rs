@@ -11,7 +11,7 @@ use corelog_protocol::ids::BrokerId;
 use super::{LinkState, Links, PeerShard};
 use crate::Cx;
 use crate::step::effect::Effect;
-use crate::wire::Connections;
+use crate::wire::session::table::Sessions;
 use crate::wire::session::{Role, Session};
 
 const REDIAL: Backoff = Backoff {
@@ -119,18 +119,17 @@ impl Links {
         cx.config.cluster_brokers.iter().filter_map(|(_, address)| address.as_ref()).any(is_there)
             || self.links.values().any(|link| link.addresses.iter().any(is_there))
     }
-}
 
-impl Connections {
     /// Result of a connection attempt.
     pub fn on_dialed(
         &mut self,
         cx: &mut Cx<'_>,
+        sessions: &mut Sessions,
         dial: DialId,
         conn: Option<Conn>,
         is_stopping: bool,
     ) {
-        let mut links = self.links.links.iter_mut();
+        let mut links = self.links.iter_mut();
         let found = links.find(|(_, link)| link.state == LinkState::Dialing { dial });
         let Some((&place, link)) = found.filter(|_| !is_stopping) else {
             if let Some(conn) = conn {
@@ -142,26 +141,31 @@ impl Connections {
         let Some(conn) = conn else {
             link.rejection = None;
             link.try_next_address();
-            return self.links.schedule_redial(cx, place);
+            return self.schedule_redial(cx, place);
         };
         link.state = LinkState::Handshake { conn };
         let (broker, shard) = place;
         let mut session = Session::new(cx, conn, peer_of(link.address), Transport::Plain);
         session.role = Role::Dialed { broker, shard };
-        self.sessions.insert(session);
         cx.effects.push(Effect::Prioritize { conn });
-        self.send_hello(cx, conn);
-        self.order_receive(cx, conn, None);
-        self.watch(conn);
+        sessions.insert(session);
+        self.send_hello(cx, sessions, conn);
+        sessions.order_receive(cx, conn, None);
+        sessions.watch(conn);
     }
 
     /// Removes a link that is no longer needed. Returns whether it was established.
-    pub fn remove_link(&mut self, cx: &mut Cx<'_>, place: PeerShard) -> bool {
-        let Some(link) = self.links.links.remove(&place) else { return false };
+    pub fn remove_link(
+        &mut self,
+        cx: &mut Cx<'_>,
+        sessions: &mut Sessions,
+        place: PeerShard,
+    ) -> bool {
+        let Some(link) = self.links.remove(&place) else { return false };
         match link.state {
-            LinkState::Handshake { conn } => self.close(cx, conn, true),
+            LinkState::Handshake { conn } => sessions.close(cx, conn, true),
             LinkState::Up { conn, .. } => {
-                self.close(cx, conn, true);
+                sessions.close(cx, conn, true);
                 return true;
             }
             // The connection is closed when it arrives: no link refers to it.
@@ -172,13 +176,13 @@ impl Connections {
 
     /// Closes links to a former process of this broker.
     pub(super) fn close_links_to_former_process(
-        &mut self,
+        &self,
         cx: &mut Cx<'_>,
+        sessions: &mut Sessions,
         broker: BrokerId,
         life: u64,
     ) {
         let stale: Vec<Conn> = self
-            .links
             .links
             .values()
             .filter_map(|link| match link.state {
@@ -189,7 +193,7 @@ impl Connections {
             })
             .collect();
         for conn in stale {
-            self.close(cx, conn, false);
+            sessions.close(cx, conn, false);
         }
     }
 }

@@ -1,23 +1,25 @@
-//! Decodes the frames that other brokers send, and encodes the frames for them.
+//! Decodes the frames that other brokers send.
 
-use corelog_api::transaction::CommitMessage;
 use corelog_api::{Refusal, Relay, Reply, Ticket};
 use corelog_base::io::connection::{Conn, KeyHolder, Transport};
 use corelog_base::io::memory::Piece;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::{
     ErrorReply, GroupChanged, GroupOffsetsReply, GroupReply, OffsetsReply, QueueDescribeReply,
     QueueReply,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply, common_peer_version};
 
-use super::PeerShard;
+use super::handshake::refuse_version;
+use super::{Links, PeerShard};
 use crate::Cx;
+use crate::wire::native::encode::{refuse_and_close, refuse_malformed_frame};
 use crate::wire::native::ticket_of;
 use crate::wire::session::Phase;
-use crate::wire::{Connections, Frame, Input};
+use crate::wire::session::table::Sessions;
+use crate::wire::{Frame, Input};
 
 const NOT_CERTIFIED: Refusal = Refusal::new(
     ErrorCode::AuthFailed,
@@ -32,7 +34,7 @@ pub(crate) enum LinkInput {
     HelloReply { conn: Conn, dialed: PeerShard, reply: PeerHelloReply },
     /// The dialed broker has rejected this one, or has sent something else than an answer. The caller closes the link.
     HelloFailed { conn: Conn, dialed: PeerShard, error: Option<ErrorReply> },
-    /// A message on an established link. The caller returns `control` with [`Connections::recycle`].
+    /// A message on an established link. The caller returns `control` with [`Links::recycle`].
     Message { from: PeerShard, message: PeerMessage, control: Vec<u8> },
     /// A request of the other broker's client. Its reply goes to `conn`.
     Relayed { conn: Conn, ticket: Ticket, relay: Box<Relay> },
@@ -53,74 +55,73 @@ pub(crate) enum PeerMessage {
     Controller(FrameKind),
 }
 
-impl Connections {
-    pub(in crate::wire) fn decode_peer_hello(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        ticket: Ticket,
-        hello: PeerHello,
-    ) -> Input {
-        // Comes before all other checks, whose answers tell something about the cluster.
-        let certified = Transport::ClusterKey(KeyHolder::Broker(hello.from.broker));
-        let is_certified =
-            self.sessions.get(conn).is_some_and(|session| session.transport == certified);
-        if cx.config.security.is_some() && !is_certified {
-            cx.counters.peer_hellos_refused += 1;
-            self.refuse_and_close(cx, conn, ticket, NOT_CERTIFIED);
-            return Input::Handled;
-        }
-        if common_peer_version(hello.version).is_none() {
-            self.refuse_version(cx, conn, ticket, &hello);
-            return Input::Handled;
-        }
-        Input::Link(LinkInput::Hello { conn, ticket, hello })
+pub(in crate::wire) fn decode_peer_hello(
+    cx: &mut Cx<'_>,
+    sessions: &mut Sessions,
+    conn: Conn,
+    ticket: Ticket,
+    hello: PeerHello,
+) -> Input {
+    // Comes before all other checks, whose answers tell something about the cluster.
+    let certified = Transport::ClusterKey(KeyHolder::Broker(hello.from.broker));
+    let is_certified = sessions.get(conn).is_some_and(|session| session.transport == certified);
+    if cx.config.security.is_some() && !is_certified {
+        cx.counters.peer_hellos_refused += 1;
+        refuse_and_close(cx, sessions, conn, ticket, NOT_CERTIFIED);
+        return Input::Handled;
     }
+    if common_peer_version(hello.version).is_none() {
+        refuse_version(cx, sessions, conn, ticket, &hello);
+        return Input::Handled;
+    }
+    Input::Link(LinkInput::Hello { conn, ticket, hello })
+}
 
-    /// Decodes a frame on an outbound link.
-    pub(in crate::wire) fn decode_answer_of_peer(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        dialed: PeerShard,
-        frame: &Frame,
-    ) -> Input {
-        let is_established =
-            self.sessions.get(conn).is_some_and(|session| session.phase == Phase::Open);
-        let (header, control) = (&frame.header, frame.control(cx.memory));
-        // No other frame on an established link has a correlation id.
-        if is_established
-            && header.correlation != 0
-            && let Some(result) = decode_relay_result(dialed.0, header.kind, control)
-        {
-            let (token, result) = (header.correlation, Box::new(result));
-            return Input::Link(LinkInput::RelayResult { token, result });
-        }
-        let mut error = None;
-        match header.kind {
-            FrameKind::PeerHelloReply => match PeerHelloReply::decode(control) {
-                Ok(reply) if !is_established && header.payload_len == 0 => {
-                    return Input::Link(LinkInput::HelloReply { conn, dialed, reply });
-                }
-                _ => cx.counters.peer_errors += 1,
-            },
-            FrameKind::Error => {
-                error = ErrorReply::decode(control).ok();
-                cx.counters.peer_errors += 1;
-                if is_established {
-                    // An older broker may reply that it does not know a kind of message.
-                    return Input::Handled;
-                }
+/// Decodes a frame on an outbound link.
+pub(in crate::wire) fn decode_answer_of_peer(
+    cx: &mut Cx<'_>,
+    sessions: &Sessions,
+    conn: Conn,
+    dialed: PeerShard,
+    frame: &Frame,
+) -> Input {
+    let is_established = sessions.get(conn).is_some_and(|session| session.phase == Phase::Open);
+    let (header, control) = (&frame.header, frame.control(cx.memory));
+    // No other frame on an established link has a correlation id.
+    if is_established
+        && header.correlation != 0
+        && let Some(result) = decode_relay_result(dialed.0, header.kind, control)
+    {
+        let (token, result) = (header.correlation, Box::new(result));
+        return Input::Link(LinkInput::RelayResult { token, result });
+    }
+    let mut error = None;
+    match header.kind {
+        FrameKind::PeerHelloReply => match PeerHelloReply::decode(control) {
+            Ok(reply) if !is_established && header.payload_len == 0 => {
+                return Input::Link(LinkInput::HelloReply { conn, dialed, reply });
             }
-            _ => cx.counters.frames_malformed += 1,
+            _ => cx.counters.peer_errors += 1,
+        },
+        FrameKind::Error => {
+            error = ErrorReply::decode(control).ok();
+            cx.counters.peer_errors += 1;
+            if is_established {
+                // An older broker may reply that it does not know a kind of message.
+                return Input::Handled;
+            }
         }
-        Input::Link(LinkInput::HelloFailed { conn, dialed, error })
+        _ => cx.counters.frames_malformed += 1,
     }
+    Input::Link(LinkInput::HelloFailed { conn, dialed, error })
+}
 
+impl Links {
     /// Decodes a frame on an inbound link.
     pub(in crate::wire) fn decode_message_of_peer(
         &mut self,
         cx: &mut Cx<'_>,
+        sessions: &mut Sessions,
         conn: Conn,
         from: PeerShard,
         frame: &Frame,
@@ -141,19 +142,20 @@ impl Connections {
             | FrameKind::PeerSurvey
             | FrameKind::PeerSurveyReply) => PeerMessage::Controller(kind),
             _ => {
-                self.on_malformed(
+                refuse_malformed_frame(
                     cx,
+                    sessions,
                     conn,
                     ticket_of(&frame.header),
                     "not allowed on a link between brokers",
                 );
-                self.close(cx, conn, true);
+                sessions.close(cx, conn, true);
                 return Input::Handled;
             }
         };
         cx.counters.peer_frames_in += 1;
         // The handler needs the pool for itself, so it gets a copy of the control part.
-        let mut control = std::mem::take(&mut self.links.control);
+        let mut control = std::mem::take(&mut self.control);
         control.clear();
         control.extend_from_slice(frame.control(cx.memory));
         Input::Link(LinkInput::Message { from, message, control })
@@ -161,39 +163,7 @@ impl Connections {
 
     /// Takes back the buffer of a handled message, for the next one.
     pub fn recycle(&mut self, control: Vec<u8>) {
-        self.links.control = control;
-    }
-
-    /// Sends a message of a lane's replication, as [`Self::send_peer`] does.
-    pub fn send_lane_message(
-        &mut self,
-        cx: &mut Cx<'_>,
-        to: BrokerId,
-        shard: ShardId,
-        control: &[u8],
-        payload: &[Piece],
-    ) -> bool {
-        self.send_peer(cx, to, shard, FrameKind::PeerLane, control, payload)
-    }
-
-    /// Sends a message of a transaction. The first one for a shard is lost, and has the link dialed.
-    pub fn send_commit_message(&mut self, cx: &mut Cx<'_>, to: PeerShard, message: &CommitMessage) {
-        if self.links.demanded.insert(to) {
-            self.links.invalidate_links();
-        }
-        self.send_peer(cx, to.0, to.1, FrameKind::PeerTransaction, &message.encode(), &[]);
-    }
-
-    /// Sends an encoded message of a restore point.
-    pub fn send_cut_message(&mut self, cx: &mut Cx<'_>, to: BrokerId, message: &[u8]) {
-        self.send_peer(cx, to, ShardId(0), FrameKind::PeerCut, message, &[]);
-    }
-
-    /// Sends this broker's health report to all brokers that it has a link to.
-    pub fn broadcast_health(&mut self, cx: &mut Cx<'_>, report: &[u8]) {
-        for broker in self.links.brokers_up() {
-            self.send_peer(cx, broker, ShardId(0), FrameKind::PeerHealth, report, &[]);
-        }
+        self.control = control;
     }
 }
 

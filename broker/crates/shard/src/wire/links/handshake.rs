@@ -22,7 +22,9 @@ use super::copies::{OUTDATED, STILL_RUNNING, says_original_runs};
 use super::{Incoming, LinkState, Links, PeerShard};
 use crate::Cx;
 use crate::step::effect::Effect;
-use crate::wire::Connections;
+use crate::wire::native::encode::{refuse_and_close, send_error};
+use crate::wire::places::Places;
+use crate::wire::session::table::Sessions;
 use crate::wire::session::{Phase, Role};
 
 /// Maximum number of rejection reasons that a process logs.
@@ -236,39 +238,53 @@ impl Links {
             _ => tracing::error!(%by, %reason, "another broker rejected this one"),
         }
     }
+
+    /// Sends this broker's identity to the broker that was dialed.
+    pub(super) fn send_hello(&self, cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn) {
+        let hello = PeerHello { version: PEER_VERSION, from: identity(cx), claim: self.claim(cx) };
+        sessions.send_bytes(cx, conn, &hello.encode_frame());
+    }
+
+    /// Closes all links from other brokers. They dial again, and get a new answer to their hello.
+    pub fn close_inbound_links(&self, cx: &mut Cx<'_>, sessions: &mut Sessions) {
+        let inbound: Vec<Conn> = self.incoming.values().map(|link| link.conn).collect();
+        for conn in inbound {
+            sessions.close(cx, conn, false);
+        }
+    }
 }
 
-impl Connections {
-    /// Sends this broker's identity to the broker that was dialed.
-    pub(super) fn send_hello(&mut self, cx: &mut Cx<'_>, conn: Conn) {
-        let hello =
-            PeerHello { version: PEER_VERSION, from: identity(cx), claim: self.links.claim(cx) };
-        self.send_bytes(cx, conn, &hello.encode_frame());
-    }
-
-    /// Refuses a broker whose version is too old or too new. That broker logs the reason.
-    pub(super) fn refuse_version(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        ticket: Ticket,
-        hello: &PeerHello,
-    ) {
-        cx.counters.peer_hellos_refused += 1;
-        let reason = format!(
-            "broker {} has version {} of the protocol between brokers, and broker {} (corelogd {}) has version \
+/// Refuses a broker whose version is too old or too new. That broker logs the reason.
+pub(super) fn refuse_version(
+    cx: &mut Cx<'_>,
+    sessions: &mut Sessions,
+    conn: Conn,
+    ticket: Ticket,
+    hello: &PeerHello,
+) {
+    cx.counters.peer_hellos_refused += 1;
+    let reason = format!(
+        "broker {} has version {} of the protocol between brokers, and broker {} (corelogd {}) has version \
              {PEER_VERSION}: upgrade all brokers by one release at a time",
-            hello.from.broker,
-            hello.version,
-            cx.config.broker,
-            env!("CARGO_PKG_VERSION"),
-        );
-        let mut error = ErrorReply::new(ErrorCode::Unsupported, ticket.tag, &reason);
-        error.versions = (PEER_VERSION_MIN, PEER_VERSION);
-        self.send_error(cx, conn, ticket.number, &error);
-        self.close(cx, conn, true);
-    }
+        hello.from.broker,
+        hello.version,
+        cx.config.broker,
+        env!("CARGO_PKG_VERSION"),
+    );
+    let mut error = ErrorReply::new(ErrorCode::Unsupported, ticket.tag, &reason);
+    error.versions = (PEER_VERSION_MIN, PEER_VERSION);
+    send_error(cx, sessions, conn, ticket.number, &error);
+    sessions.close(cx, conn, true);
+}
 
+/// Turns connections into links, or refuses them.
+pub(crate) struct Handshakes<'a> {
+    pub(in crate::wire) sessions: &'a mut Sessions,
+    pub(in crate::wire) places: &'a mut Places,
+    pub(in crate::wire) links: &'a mut Links,
+}
+
+impl Handshakes<'_> {
     /// Refuses a broker with empty data directories for now. That broker logs the reason, and dials again.
     pub fn defer_claim(
         &mut self,
@@ -280,8 +296,8 @@ impl Connections {
         cx.counters.peer_hellos_refused += 1;
         let reason = format!("the empty data directory waits {}: {}", wait.reason(), wait.advice());
         let error = ErrorReply::new(ErrorCode::Recovering, ticket.tag, &reason);
-        self.send_error(cx, conn, ticket.number, &error);
-        self.close(cx, conn, true);
+        send_error(cx, self.sessions, conn, ticket.number, &error);
+        self.sessions.close(cx, conn, true);
     }
 
     /// An inbound connection claims to be from a broker of this cluster: accepts or refuses it. Returns whether it is
@@ -299,9 +315,10 @@ impl Connections {
         let is_second = from.cluster == cx.config.cluster
             && from.admitted_at <= cx.view.version()
             && self.links.would_displace(cx, (from.broker, from.shard), from.life);
-        let checked = match is_second {
-            true => Err(STILL_RUNNING),
-            false => self.links.check_identity(cx, from, is_gone),
+        let checked = if is_second {
+            Err(STILL_RUNNING)
+        } else {
+            self.links.check_identity(cx, from, is_gone)
         };
 
         match checked {
@@ -311,7 +328,7 @@ impl Connections {
             }
             Err(refusal) => {
                 cx.counters.peer_hellos_refused += 1;
-                self.refuse_and_close(cx, conn, ticket, refusal);
+                refuse_and_close(cx, self.sessions, conn, ticket, refusal);
                 false
             }
         }
@@ -352,21 +369,21 @@ impl Connections {
     ) {
         let from = hello.from;
         // Links to the broker's former process are dead, even if the network has not noticed yet.
-        self.close_links_to_former_process(cx, from.broker, from.life);
+        self.links.close_links_to_former_process(cx, self.sessions, from.broker, from.life);
         let place = (from.broker, from.shard);
         if let Some(older) = self.links.incoming.insert(place, Incoming { conn, other: from }) {
             // Messages in flight on the older link must not arrive after messages on this one.
-            self.close(cx, older.conn, false);
+            self.sessions.close(cx, older.conn, false);
         }
         self.sessions.set_role(conn, Role::Peer { broker: from.broker, shard: from.shard });
         cx.effects.push(Effect::Prioritize { conn });
-        self.forget_stranger(conn);
-        if let Some(session) = self.sessions.answerable(conn) {
-            session.phase = Phase::Open;
+        if let Some(session) = self.sessions.get(conn) {
+            self.places.forget_stranger(session);
         }
+        self.sessions.set_phase(conn, Phase::Open);
         let version = hello.version.min(PEER_VERSION);
         let reply = PeerHelloReply { version, from: identity(cx), relation };
-        self.send_bytes(cx, conn, &reply.encode_frame());
+        self.sessions.send_bytes(cx, conn, &reply.encode_frame());
     }
 
     /// An outbound link is established, unless it was replaced meanwhile. Returns whether it is.
@@ -380,18 +397,8 @@ impl Connections {
         link.refusals_as_copy = 0;
         link.rejection = None;
         link.backoff = Nanos::from_millis(REDIAL_MS_MIN);
-        if let Some(session) = self.sessions.answerable(conn) {
-            session.phase = Phase::Open;
-        }
+        self.sessions.set_phase(conn, Phase::Open);
         true
-    }
-
-    /// Closes all links from other brokers. They dial again, and get a new answer to their hello.
-    pub fn close_inbound_links(&mut self, cx: &mut Cx<'_>) {
-        let inbound: Vec<Conn> = self.links.incoming.values().map(|link| link.conn).collect();
-        for conn in inbound {
-            self.close(cx, conn, false);
-        }
     }
 
     /// The handshake failed: closes the connection after its last frame, and waits long before the next attempt.
@@ -399,6 +406,6 @@ impl Connections {
         if let Some(link) = self.links.links.get_mut(&place) {
             link.backoff = Nanos::from_millis(REDIAL_MS_MAX);
         }
-        self.close(cx, conn, true);
+        self.sessions.close(cx, conn, true);
     }
 }

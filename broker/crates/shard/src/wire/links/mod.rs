@@ -27,6 +27,9 @@ use corelog_controller::BROKERS_MAX;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::peer::PeerIdentity;
 pub(crate) use frames::{LinkInput, PeerMessage};
+pub(super) use frames::{decode_answer_of_peer, decode_peer_hello};
+pub(crate) use handshake::Handshakes;
+pub(crate) use send::LinkSender;
 
 /// A shard of another broker.
 pub(crate) type PeerShard = (BrokerId, ShardId);

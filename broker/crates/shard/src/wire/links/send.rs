@@ -1,21 +1,54 @@
 //! Sending frames to other brokers.
 
 use corelog_api::Relay;
+use corelog_api::transaction::CommitMessage;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{FRAME_BYTES_HARD, PEER_SEND_BYTES_MAX, REPLICATION_FRAME_BYTES};
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use corelog_protocol::ids::{BrokerId, ShardId};
 
+use super::{Links, PeerShard};
 use crate::Cx;
 use crate::wire::Connections;
+use crate::wire::session::table::Sessions;
 
 /// Incomplete sends at which a link takes no more entries. Small ones hold 8 KiB of slots each.
 const PEER_SENDS_MAX: usize = 64;
 
-impl Connections {
+/// Queues frames on the links that exist. It cannot change a link.
+pub(crate) struct LinkSender<'a> {
+    sessions: &'a mut Sessions,
+    links: &'a Links,
+}
+
+impl LinkSender<'_> {
+    /// Sends a message of a lane's replication, as [`Self::send_peer`] does.
+    pub fn send_lane_message(
+        &mut self,
+        cx: &mut Cx<'_>,
+        to: BrokerId,
+        shard: ShardId,
+        control: &[u8],
+        payload: &[Piece],
+    ) -> bool {
+        self.send_peer(cx, to, shard, FrameKind::PeerLane, control, payload)
+    }
+
+    /// Sends an encoded message of a restore point.
+    pub fn send_cut_message(&mut self, cx: &mut Cx<'_>, to: BrokerId, message: &[u8]) {
+        self.send_peer(cx, to, ShardId(0), FrameKind::PeerCut, message, &[]);
+    }
+
+    /// Sends this broker's health report to all brokers that it has a link to.
+    pub fn broadcast_health(&mut self, cx: &mut Cx<'_>, report: &[u8]) {
+        for broker in self.links.brokers_up() {
+            self.send_peer(cx, broker, ShardId(0), FrameKind::PeerHealth, report, &[]);
+        }
+    }
+
     /// Sends a client's request to shard 0 of its partition's leader. Returns false as [`Self::send_peer`] does.
-    pub(crate) fn send_relay(&mut self, cx: &mut Cx<'_>, leader: BrokerId, relay: &Relay) -> bool {
+    pub fn send_relay(&mut self, cx: &mut Cx<'_>, leader: BrokerId, relay: &Relay) -> bool {
         self.send_peer(cx, leader, ShardId(0), FrameKind::PeerRelay, &relay.encode(), &[])
     }
 
@@ -24,7 +57,7 @@ impl Connections {
     ///
     /// # Panics
     /// If control and payload are longer than `FRAME_BYTES_HARD`.
-    pub(crate) fn send_peer(
+    pub fn send_peer(
         &mut self,
         cx: &mut Cx<'_>,
         to: BrokerId,
@@ -37,7 +70,7 @@ impl Connections {
     }
 
     /// As [`Self::send_peer`], on a connection whose handshake need not be complete.
-    pub(crate) fn send_on_link(
+    pub fn send_on_link(
         &mut self,
         cx: &mut Cx<'_>,
         conn: Option<Conn>,
@@ -52,7 +85,9 @@ impl Connections {
                 .get(*conn)
                 .is_some_and(|session| session.outgoing.pending_bytes() <= PEER_SEND_BYTES_MAX)
         };
-        let Some(outgoing) = conn.filter(has_room).and_then(|conn| self.outgoing(cx, conn)) else {
+        let Some(outgoing) =
+            conn.filter(has_room).and_then(|conn| self.sessions.outgoing(cx, conn))
+        else {
             cx.counters.peer_frames_lost += 1;
             return false;
         };
@@ -72,12 +107,40 @@ impl Connections {
     }
 
     /// Whether the link's queue has space for a full replication frame.
-    pub(crate) fn has_peer_room(&self, to: BrokerId, shard: ShardId) -> bool {
+    pub fn has_peer_room(&self, to: BrokerId, shard: ShardId) -> bool {
         let conn = self.links.conn_to((to, shard));
         let session = conn.and_then(|conn| self.sessions.get(conn));
         session.is_some_and(|session| {
             session.outgoing.pending_bytes() + REPLICATION_FRAME_BYTES <= PEER_SEND_BYTES_MAX
                 && session.outgoing.send_count() < PEER_SENDS_MAX
         })
+    }
+}
+
+impl Links {
+    /// Sends a message of a transaction. The first one for a shard is lost, and has the link dialed.
+    pub fn send_commit_message(
+        &mut self,
+        cx: &mut Cx<'_>,
+        sessions: &mut Sessions,
+        to: PeerShard,
+        message: &CommitMessage,
+    ) {
+        if self.demanded.insert(to) {
+            self.invalidate_links();
+        }
+        LinkSender { links: self, sessions }.send_peer(
+            cx,
+            to.0,
+            to.1,
+            FrameKind::PeerTransaction,
+            &message.encode(),
+            &[],
+        );
+    }
+
+    #[inline]
+    pub fn sender<'a>(&'a self, connections: &'a mut Connections) -> LinkSender<'a> {
+        LinkSender { sessions: connections.sessions_mut(), links: self }
     }
 }

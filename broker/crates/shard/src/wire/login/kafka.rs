@@ -13,11 +13,11 @@ use corelog_kafka::message::{
     SaslHandshakeRequest, SaslHandshakeResponse, decode_request, encode_response,
 };
 
-use super::mechanisms::{self, Failure};
-use super::{Answer, AnswerTo, SessionLogin};
+use super::mechanisms::Failure;
+use super::{Answer, AnswerTo, LoginHandler, SessionLogin, mechanisms};
 use crate::Cx;
-use crate::wire::Connections;
-use crate::wire::kafka::{LENGTH_BYTES, START_BYTES};
+use crate::wire::kafka::{LENGTH_BYTES, START_BYTES, continue_reading};
+use crate::wire::places::is_at_connection_limit;
 use crate::wire::session::Phase;
 
 /// ApiVersions requests that a client may make before its login. It needs two if its first version is too new. The limit
@@ -102,7 +102,7 @@ impl SessionLogin {
     }
 }
 
-impl Connections {
+impl LoginHandler<'_> {
     /// Handles a request of a login, without its length.
     pub(in crate::wire) fn on_kafka_login(&mut self, cx: &mut Cx<'_>, conn: Conn, request: &[u8]) {
         let Some(session) = self.sessions.answerable(conn) else { return };
@@ -112,9 +112,10 @@ impl Connections {
         }
         let is_handshake = session.login.attempt.is_none()
             && request.starts_with(&SaslHandshakeRequest::KEY.to_be_bytes());
-        let result = match is_handshake {
-            true => self.on_sasl_handshake(cx, conn, request),
-            false => self.on_sasl_authenticate(cx, conn, request),
+        let result = if is_handshake {
+            self.on_sasl_handshake(cx, conn, request)
+        } else {
+            self.on_sasl_authenticate(cx, conn, request)
         };
         if let Err(error) = result {
             self.note_failure(
@@ -122,7 +123,7 @@ impl Connections {
                 conn,
                 &Failure::wrong(format_args!("not the next request of a login: {error}")),
             );
-            self.close(cx, conn, true);
+            self.sessions.close(cx, conn, true);
         }
     }
 
@@ -147,14 +148,14 @@ impl Connections {
             },
             mechanisms: offered.iter().map(|mechanism| mechanism.name().to_owned()).collect(),
         };
-        self.send_bytes(
+        self.sessions.send_bytes(
             cx,
             conn,
             &encode_response::<SaslHandshakeRequest>(&response, version, correlation).bytes,
         );
         if let Err(failure) = result {
             self.note_failure(cx, conn, &failure);
-            self.close(cx, conn, true);
+            self.sessions.close(cx, conn, true);
         }
         Ok(())
     }
@@ -181,9 +182,10 @@ impl Connections {
     ) -> Result<(), Failure> {
         let session = self.sessions.get(conn).ok_or(Failure::NoLogin)?;
         let (peer, is_first) = (session.peer, session.phase.is_before_login());
-        if session.kafka.is_some() && is_first && self.is_at_connection_limit(cx, peer, 0) {
+        if session.kafka.is_some() && is_first && is_at_connection_limit(cx, self.sessions, peer, 0)
+        {
             cx.counters.connections_refused += 1;
-            self.report_connection_limit(cx, peer);
+            self.places.report_connection_limit(cx, self.sessions, peer);
             return Err(Failure::Busy);
         }
         Ok(())
@@ -192,10 +194,10 @@ impl Connections {
     /// Logs in a Kafka client that has not used SASL, or closes its connection if it has no certificate either.
     pub(in crate::wire) fn log_in_without_sasl(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         match self.log_in_by_certificate(cx, conn) {
-            Ok(()) => self.set_phase(conn, Phase::Open),
+            Ok(()) => self.sessions.set_phase(conn, Phase::Open),
             Err(failure) => {
                 self.note_failure(cx, conn, &failure);
-                self.close(cx, conn, true);
+                self.sessions.close(cx, conn, true);
             }
         }
     }
@@ -235,7 +237,7 @@ impl Connections {
                     .concat()
             }
         };
-        self.send_bytes(cx, conn, &bytes);
-        self.continue_reading(cx, conn);
+        self.sessions.send_bytes(cx, conn, &bytes);
+        continue_reading(cx, self.sessions, conn);
     }
 }

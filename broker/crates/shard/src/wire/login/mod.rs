@@ -13,7 +13,6 @@
 //! | --- | --- |
 //! | `mechanisms` | the steps of SCRAM, PLAIN and OAUTHBEARER, and logins by certificate |
 //! | `native`, `kafka` | the messages of each protocol |
-//! | `strangers` | bounds the sessions without a login |
 //! | `revocation` | closes the sessions whose credential has expired or is gone (I21) |
 
 mod false_verifier;
@@ -21,7 +20,6 @@ pub(super) mod kafka;
 mod mechanisms;
 mod native;
 mod revocation;
-mod strangers;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -32,16 +30,18 @@ use corelog_api::{Subject, Ticket};
 use corelog_base::io::connection::{Conn, RemoteAddr};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::io::verify::Verdict;
+use corelog_base::log_limit::OncePerMinute;
 use corelog_protocol::access::Principal;
 use corelog_protocol::sasl::Mechanism;
 use corelog_protocol::secret::{ExposeSecret, SecretSlice};
 
 use self::mechanisms::{Authenticator, Failure, Identity, Input, Progress, Stage};
-use self::strangers::Strangers;
-use super::Connections;
-use super::connections::spare_connections;
-use super::places::silent_connections_max;
-use super::session::{Phase, Session};
+use super::hello::Greeter;
+use super::places::Places;
+use super::quotas::Quotas;
+use super::rights::GrantMemory;
+use super::session::Session;
+use super::session::table::Sessions;
 use crate::Cx;
 use crate::step::effect::Effect;
 
@@ -51,15 +51,16 @@ const SLOWDOWN: Slowdown =
 
 /// The state that the logins of a shard share.
 #[derive(Debug, Default)]
-pub(super) struct Logins {
+pub(crate) struct Logins {
     /// Number of nonces issued. Each is an HMAC of this counter.
     nonces: u64,
-    strangers: Strangers,
+    grant_memory: GrantMemory,
     failures: FailedLogins,
     /// Attempts whose message waits because their address has failed often, by the time at which they continue.
     delayed: BTreeSet<(Monotonic, Conn)>,
     /// Sessions by the time at which they must be closed.
     expiring: BTreeSet<(Monotonic, Conn)>,
+    failure_warning: OncePerMinute,
 }
 
 /// The login of one session.
@@ -144,54 +145,51 @@ fn address_of(session: &Session) -> IpAddr {
     session.login.address(session.peer)
 }
 
-impl Connections {
-    /// Counts a new session as a stranger until its login. Closes another one if there are too many.
-    pub(super) fn await_login(&mut self, cx: &mut Cx<'_>, conn: Conn, address: IpAddr) {
-        // Strangers get only the descriptors that users leave free.
-        let places = cx.config.connections_max.saturating_add(spare_connections(cx));
-        let free = places.saturating_sub(self.sessions.client_count()) as usize;
-        let count_max = free.min(Strangers::count_max(cx.config.memory_bytes));
-        self.add_stranger(cx, conn, address, count_max);
+impl Logins {
+    /// The time at which a delayed attempt continues, or a session expires.
+    #[inline]
+    pub fn next_wake(&self) -> Option<Monotonic> {
+        let first = [self.delayed.first(), self.expiring.first()];
+        first.into_iter().flatten().map(|(at, _)| *at).min()
     }
 
-    /// The same for a client that needs no login. Only its first request names its account.
-    pub(super) fn await_first_request(&mut self, cx: &mut Cx<'_>, conn: Conn, address: IpAddr) {
-        let count_max = silent_connections_max(cx);
-        self.add_stranger(cx, conn, address, count_max);
-    }
-
-    pub(super) fn forget_stranger(&mut self, conn: Conn) {
-        if let Some(session) = self.sessions.get(conn) {
-            self.logins.strangers.remove(session.peer.socket_address().ip(), conn);
+    /// Counts, logs and audits a failure.
+    fn record_failure(&mut self, cx: &mut Cx<'_>, mut actor: Actor, failure: &Failure) {
+        let client = actor.address;
+        if failure.is_temporary() {
+            cx.counters.logins_postponed += 1;
+            return tracing::debug!(%client, reason = failure.reason(), "login postponed");
+        }
+        cx.counters.logins_failed += 1;
+        if let Failure::Wrong { user: Some(user), .. } = failure {
+            actor.principal = user.to_string();
+        }
+        cx.effects.audit(AuditEvent::new(actor, "login", AuditResult::Failed, failure.reason()));
+        if matches!(failure, Failure::Wrong { .. }) {
+            self.failures.add(client, cx.now.monotonic);
+        }
+        if self.failure_warning.is_due(cx.now.monotonic) {
+            tracing::warn!(%client, reason = failure.reason(), "login failed")
+        } else {
+            tracing::debug!(%client, reason = failure.reason(), "login failed")
         }
     }
 
-    fn add_stranger(&mut self, cx: &mut Cx<'_>, conn: Conn, address: IpAddr, count_max: usize) {
-        if let Some(evicted) = self.logins.strangers.insert(address, conn, count_max) {
-            cx.counters.connections_refused += 1;
-            self.close(cx, evicted, false);
-        }
+    /// Brings the budget up to date with the grants of all sessions.
+    pub(super) fn recount_grants(&mut self, cx: &mut Cx<'_>) {
+        self.grant_memory.recount(cx);
     }
+}
 
-    /// Forgets a closed session. Its entry in `delayed` ends by itself within seconds.
-    pub(super) fn forget_login(&mut self, cx: &mut Cx<'_>, session: &Session) {
-        if session.login.identity.is_none() {
-            self.logins.strangers.remove(session.peer.socket_address().ip(), session.conn);
-        }
-        // Count a disconnect during a password check as a failure. A cached right password is answered quickly, so an
-        // attacker could disconnect after a short silence and avoid the slowdown.
-        let stage = session.login.attempt.as_ref().map(|attempt| &attempt.stage);
-        if let Some(Stage::VerifyingPassword { user, .. }) = stage {
-            let exists = cx.view.access().credentials(user).is_some();
-            let user = Principal::user(user).ok().filter(|_| exists);
-            let failure = Failure::Wrong { reason: "left before the verdict".into(), user };
-            self.record_failure(cx, session.actor(), &failure);
-        }
-        if let Some(at) = session.login.expires_at {
-            self.logins.expiring.remove(&(at, session.conn));
-        }
-    }
+/// Runs logins. A successful one gives its session a place and its quotas.
+pub(crate) struct LoginHandler<'a> {
+    pub(super) sessions: &'a mut Sessions,
+    pub(super) places: &'a mut Places,
+    pub(super) quotas: &'a mut Quotas,
+    pub(super) logins: &'a mut Logins,
+}
 
+impl LoginHandler<'_> {
     /// Starts an attempt with the mechanism that the client has named.
     fn begin_attempt(
         &mut self,
@@ -228,9 +226,10 @@ impl Connections {
         attempt.answer_to = answer_to;
         // Delays the check, not only the error. Otherwise an attacker could take a slow reply for a wrong password.
         let now = cx.now.monotonic;
-        let turn = match attempt.stage.checks_secret() {
-            true => self.logins.failures.take_turn(address, now, SLOWDOWN),
-            false => Some(now),
+        let turn = if attempt.stage.checks_secret() {
+            self.logins.failures.take_turn(address, now, SLOWDOWN)
+        } else {
+            Some(now)
         };
         match turn {
             Some(at) if at <= now => self.advance_attempt(cx, conn, Input::Message(message)),
@@ -248,15 +247,8 @@ impl Connections {
         self.advance_attempt(cx, conn, Input::Verdict(verdict));
     }
 
-    /// The time at which a delayed attempt continues, or a session expires.
-    #[inline]
-    pub fn next_login_wake(&self) -> Option<Monotonic> {
-        let first = [self.logins.delayed.first(), self.logins.expiring.first()];
-        first.into_iter().flatten().map(|(at, _)| *at).min()
-    }
-
     /// Closes the sessions that have expired, and continues the attempts whose delay is over.
-    pub fn wake_logins(&mut self, cx: &mut Cx<'_>) {
+    pub fn wake(&mut self, cx: &mut Cx<'_>) {
         self.close_expired(cx);
         while let Some(&(at, conn)) = self.logins.delayed.first()
             && at <= cx.now.monotonic
@@ -328,10 +320,6 @@ impl Connections {
         if let Some(principal) = &identity.principal
             && !self.quotas.admit_login(cx, session, principal)
         {
-            if self.warnings.quota.is_due(cx.now.monotonic) {
-                let principal = principal.as_str();
-                tracing::info!(?principal, "refusing a login: the quota of connections is used up");
-            }
             return Err(Failure::TooManyConnections);
         }
         let address = address_of(session);
@@ -340,7 +328,7 @@ impl Connections {
                 Some(principal) => Subject::User { principal, address },
                 None => Subject::Superuser,
             };
-            session.grants = self.grant_memory.new_grants(cx, subject);
+            session.grants = self.logins.grant_memory.new_grants(cx, subject);
             session.follow_subject();
             self.quotas.review(cx, session);
         }
@@ -348,14 +336,14 @@ impl Connections {
         tracing::debug!(client = %address, principal = ?identity.name(), "logged in");
         session.login.identity = Some(Box::new(identity));
         session.audit_login(cx);
-        self.logins.strangers.remove(session.peer.socket_address().ip(), conn);
+        self.places.forget_stranger(session);
         self.logins.set_expiry(session, expires_at);
         let is_kafka = session.kafka.is_some();
         self.sessions.count_as_client(conn);
 
         // A native client takes its place with the end of its hello.
         if is_kafka {
-            self.take_place(cx, conn, false).or(Err(Failure::Busy))?;
+            self.places.take_place(cx, self.sessions, conn, false).or(Err(Failure::Busy))?;
         }
         Ok(())
     }
@@ -364,37 +352,16 @@ impl Connections {
     fn fail_login(&mut self, cx: &mut Cx<'_>, conn: Conn, answer_to: AnswerTo, failure: Failure) {
         self.note_failure(cx, conn, &failure);
         self.answer_login(cx, conn, answer_to, Answer::Failure(failure));
-        self.close(cx, conn, true);
+        self.sessions.close(cx, conn, true);
     }
 
     /// Ends the attempt of an open session with a failure.
     fn note_failure(&mut self, cx: &mut Cx<'_>, conn: Conn, failure: &Failure) {
         let Some(session) = self.sessions.answerable(conn) else { return };
-        // Otherwise `forget_login` could count the attempt again.
+        // Otherwise `on_closed` could count the attempt again.
         session.login.attempt = None;
         let actor = session.actor();
-        self.record_failure(cx, actor, failure);
-    }
-
-    /// Counts, logs and audits a failure.
-    fn record_failure(&mut self, cx: &mut Cx<'_>, mut actor: Actor, failure: &Failure) {
-        let client = actor.address;
-        if failure.is_temporary() {
-            cx.counters.logins_postponed += 1;
-            return tracing::debug!(%client, reason = failure.reason(), "login postponed");
-        }
-        cx.counters.logins_failed += 1;
-        if let Failure::Wrong { user: Some(user), .. } = failure {
-            actor.principal = user.to_string();
-        }
-        cx.effects.audit(AuditEvent::new(actor, "login", AuditResult::Failed, failure.reason()));
-        if matches!(failure, Failure::Wrong { .. }) {
-            self.logins.failures.add(client, cx.now.monotonic);
-        }
-        match self.warnings.failed_login.is_due(cx.now.monotonic) {
-            true => tracing::warn!(%client, reason = failure.reason(), "login failed"),
-            false => tracing::debug!(%client, reason = failure.reason(), "login failed"),
-        }
+        self.logins.record_failure(cx, actor, failure);
     }
 
     fn answer_login(&mut self, cx: &mut Cx<'_>, conn: Conn, answer_to: AnswerTo, answer: Answer) {
@@ -404,9 +371,26 @@ impl Connections {
         }
     }
 
-    fn set_phase(&mut self, conn: Conn, phase: Phase) {
-        if let Some(session) = self.sessions.answerable(conn) {
-            session.phase = phase;
+    /// Forgets a closed session. Its entry in `delayed` ends by itself within seconds.
+    pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, session: &Session) {
+        if session.login.identity.is_none() {
+            self.places.forget_stranger(session);
         }
+        // Count a disconnect during a password check as a failure. A cached right password is answered quickly, so an
+        // attacker could disconnect after a short silence and avoid the slowdown.
+        let stage = session.login.attempt.as_ref().map(|attempt| &attempt.stage);
+        if let Some(Stage::VerifyingPassword { user, .. }) = stage {
+            let exists = cx.view.access().credentials(user).is_some();
+            let user = Principal::user(user).ok().filter(|_| exists);
+            let failure = Failure::Wrong { reason: "left before the verdict".into(), user };
+            self.logins.record_failure(cx, session.actor(), &failure);
+        }
+        if let Some(at) = session.login.expires_at {
+            self.logins.expiring.remove(&(at, session.conn));
+        }
+    }
+
+    fn greeter(&mut self) -> Greeter<'_> {
+        Greeter { sessions: self.sessions, places: self.places, quotas: self.quotas }
     }
 }

@@ -5,12 +5,12 @@ use corelog_base::io::connection::{Conn, KeyHolder, Transport};
 use corelog_protocol::message::{AuthChallenge, AuthResponse, Hello, Reauthenticate};
 
 use super::mechanisms::Failure;
-use super::{Answer, AnswerTo};
+use super::{Answer, AnswerTo, LoginHandler};
 use crate::Cx;
-use crate::wire::Connections;
+use crate::wire::native::encode::send_refusal;
 use crate::wire::session::Phase;
 
-impl Connections {
+impl LoginHandler<'_> {
     /// Starts the first login of a connection. Its success completes the hello.
     pub(in crate::wire) fn log_in_with_hello(
         &mut self,
@@ -104,10 +104,12 @@ impl Connections {
     ) {
         match answer {
             Answer::Challenge(data) => {
-                self.send_message(cx, conn, ticket.number, &AuthChallenge { data })
+                self.sessions.send_message(cx, conn, ticket.number, &AuthChallenge { data })
             }
-            Answer::Success { proof } => self.complete_hello(cx, conn, ticket, proof),
-            Answer::Failure(failure) => self.send_refusal(cx, conn, ticket, failure.refusal()),
+            Answer::Success { proof } => self.greeter().complete_hello(cx, conn, ticket, proof),
+            Answer::Failure(failure) => {
+                send_refusal(cx, self.sessions, conn, ticket, failure.refusal())
+            }
         }
     }
 }

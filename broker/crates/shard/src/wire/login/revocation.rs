@@ -6,10 +6,10 @@ use corelog_base::io::connection::{Conn, Transport};
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::planted::{Bug, is_planted};
 
-use super::Logins;
 use super::mechanisms::{Identity, Proof, certificate_naming, has_password};
+use super::{LoginHandler, Logins};
 use crate::Cx;
-use crate::wire::Connections;
+use crate::wire::change_log::ChangeLog;
 use crate::wire::session::Session;
 
 /// A revoked session with an open administrative change stays this long for the reply, without any rights. An
@@ -58,9 +58,9 @@ impl Logins {
     }
 }
 
-impl Connections {
+impl LoginHandler<'_> {
     /// Checks that a session's password, or the name of its certificate, is still valid. The review of all sessions calls this after a change of the users.
-    pub(in crate::wire) fn review_login(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+    pub(in crate::wire) fn review(&mut self, cx: &mut Cx<'_>, changes: &ChangeLog, conn: Conn) {
         // A session without a subject has no login yet, or is revoked already.
         let session =
             self.sessions.answerable(conn).filter(|session| session.grants.subject().is_some());
@@ -83,10 +83,10 @@ impl Connections {
         cx.counters.connections_revoked += 1;
         session.audit_revocation(cx, reason);
         session.grants = Grants::default();
-        if self.changes.has_open(conn) {
+        if changes.has_open(conn) {
             self.logins.set_expiry(session, Some(now + REPLY_GRACE));
         } else {
-            self.close(cx, conn, true);
+            self.sessions.close(cx, conn, true);
         }
     }
 
@@ -103,7 +103,7 @@ impl Connections {
                 cx.counters.connections_expired += 1;
                 session.audit_revocation(cx, "the credential has expired");
             }
-            self.close(cx, conn, true);
+            self.sessions.close(cx, conn, true);
         }
     }
 }

@@ -27,6 +27,7 @@ use corelog_api::{Batch, Caller, Dialect, Refusal, Reply, Request, Subject};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::RETRY_AFTER_MS;
+use corelog_base::log_limit::OncePerMinute;
 use corelog_kafka::message::{Api, FetchRequest, ShareFetchRequest};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Principal, QuotaKind};
@@ -35,8 +36,8 @@ use self::allowances::{Allowances, Rate};
 use self::demand::Demand;
 use self::paid_pairs::PaidPairs;
 use self::payers::Payers;
+use super::session::table::Sessions;
 use super::session::{Phase, Role, Session, Wait};
-use super::{Connections, Flow};
 use crate::Cx;
 use crate::step::message::QuotaUse;
 
@@ -59,11 +60,12 @@ const ADMIN_PORT_CLIENT_ID: &str = "corelog-admin";
 
 /// The quotas' state on one shard.
 #[derive(Debug, Default)]
-pub(super) struct Quotas {
+pub(crate) struct Quotas {
     allowances: Allowances,
     paused: BTreeSet<Pause>,
     /// The next report, or the end of the first pause. May be too early.
     wake_at: Option<Monotonic>,
+    warning: OncePerMinute,
 }
 
 /// A paused connection. Among those with the same end, the one that was served longest ago goes first.
@@ -72,6 +74,13 @@ struct Pause {
     until: Monotonic,
     served_at: Monotonic,
     conn: Conn,
+}
+
+/// Why a request does not run now.
+pub(crate) enum Throttled {
+    /// The request stays in its buffer until the debt is paid.
+    Paused,
+    Refused(Refusal),
 }
 
 /// The decision on a Kafka request.
@@ -186,6 +195,10 @@ impl Quotas {
         let allowance = self.allowances.get_mut(id);
         if allowance.excess_connections(added) > 0 {
             cx.counters.quota_connections_refused += 1;
+            if self.warning.is_due(cx.now.monotonic) {
+                let principal = principal.as_str();
+                tracing::info!(?principal, "refusing a login: the quota of connections is used up");
+            }
             return false;
         }
         allowance.add_recent_login(cx.now.monotonic, session.conn);
@@ -222,7 +235,7 @@ impl Quotas {
     }
 
     /// Decides on a Kafka request before it is decoded. The same request may be decided several times.
-    pub fn admit_kafka(
+    pub(super) fn admit_kafka(
         &mut self,
         cx: &mut Cx<'_>,
         session: &mut Session,
@@ -245,7 +258,7 @@ impl Quotas {
     }
 
     /// Applies the last decision on a Kafka request that has now begun.
-    pub fn begin_kafka(
+    pub(super) fn begin_kafka(
         &mut self,
         cx: &mut Cx<'_>,
         session: &mut Session,
@@ -292,21 +305,51 @@ impl Quotas {
         let paid_at = balance.paid_at(bytes).max(balance.paid_at(Rate::Requests));
         advised_wait_ms(now, paid_at).cast_signed()
     }
+
+    /// Counts the records of a reply as bytes out.
+    pub(super) fn charge_reply(
+        &mut self,
+        cx: &Cx<'_>,
+        sessions: &Sessions,
+        conn: Conn,
+        reply: &Reply,
+    ) {
+        if let Some(meter) = sessions.get(conn).and_then(|session| session.meter.as_ref()) {
+            meter.payers.charge(
+                cx,
+                &mut self.allowances,
+                Rate::BytesOut,
+                demand::record_bytes(reply),
+            );
+            self.plan_wake();
+        }
+    }
+
+    #[inline]
+    pub fn next_wake(&self) -> Option<Monotonic> {
+        self.wake_at
+    }
 }
 
-impl Connections {
+/// Applies the quotas to connections: it pauses, continues and closes them.
+pub(crate) struct Metering<'a> {
+    pub(super) sessions: &'a mut Sessions,
+    pub(super) quotas: &'a mut Quotas,
+}
+
+impl Metering<'_> {
     /// Decides on a request of a session with a meter, before `dispatch`. The caller passes the demand to
-    /// [`Self::charge_quotas`] unless the request has to wait for something else, so a request is charged once.
+    /// [`Self::charge`] unless the request has to wait for something else, so a request is charged once.
     ///
     /// # Errors
     /// The request is refused, or its connection must pause.
     #[inline]
-    pub fn admit_by_quotas(
+    pub fn admit(
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
         request: &mut Request,
-    ) -> Result<Demand, Flow> {
+    ) -> Result<Demand, Throttled> {
         let session = caller.conn().and_then(|conn| self.sessions.get_mut(conn));
         let Some(Session { conn, meter: Some(meter), .. }) = session else {
             return Ok(Demand::default());
@@ -315,40 +358,24 @@ impl Connections {
         let now = cx.now.monotonic;
         let demand = Demand::limit_and_measure(cx, balance, &meter.paid_pairs, request);
         let Some((rate, paid_at)) = demand.debt(balance, now) else { return Ok(demand) };
-        if self.warnings.quota.is_due(now) {
+        if self.quotas.warning.is_due(now) {
             let entity = balance.entity(rate).map(ToString::to_string).unwrap_or_default();
             let quota = rate.kind().name();
             tracing::info!(?entity, quota, "slowing down a client: it exceeds its quota");
         }
         if paid_at <= meter.pause_deadline(now, request) {
             self.quotas.pause(cx, *conn, meter, paid_at);
-            return Err(Flow::Wait(Wait::Quota));
+            return Err(Throttled::Paused);
         }
         cx.counters.quota_refusals += 1;
         let retry_after_ms = advised_wait_ms(now, paid_at).max(RETRY_AFTER_MS);
-        // The reply ends the count of the request. The limit of open requests does not matter for a refusal.
-        let _ = self.begin_request(cx, caller);
-        self.refuse(cx, caller, Refusal { retry_after_ms, ..refusal_of(rate) });
-        Err(Flow::Done)
+        Err(Throttled::Refused(Refusal { retry_after_ms, ..refusal_of(rate) }))
     }
 
     #[inline]
-    pub fn charge_quotas(&mut self, cx: &Cx<'_>, caller: Caller, demand: &Demand) {
+    pub fn charge(&mut self, cx: &Cx<'_>, caller: Caller, demand: &Demand) {
         if let Some(session) = caller.conn().and_then(|conn| self.sessions.get_mut(conn)) {
             self.quotas.charge(cx, session, demand);
-        }
-    }
-
-    /// Counts the records of a reply as bytes out.
-    pub(super) fn charge_reply(&mut self, cx: &Cx<'_>, conn: Conn, reply: &Reply) {
-        if let Some(meter) = self.sessions.get(conn).and_then(|session| session.meter.as_ref()) {
-            meter.payers.charge(
-                cx,
-                &mut self.quotas.allowances,
-                Rate::BytesOut,
-                demand::record_bytes(reply),
-            );
-            self.quotas.plan_wake();
         }
     }
 
@@ -357,25 +384,20 @@ impl Connections {
         for used in uses {
             for conn in self.quotas.allowances.on_report(cx, used) {
                 cx.counters.quota_connections_refused += 1;
-                self.close(cx, conn, true);
+                self.sessions.close(cx, conn, true);
             }
         }
     }
 
     /// Applies changed quotas to a session. The review of all sessions calls this. A lower limit of connections closes none.
-    pub(super) fn review_quotas(&mut self, cx: &Cx<'_>, conn: Conn) {
+    pub(super) fn review(&mut self, cx: &Cx<'_>, conn: Conn) {
         self.end_pause(conn);
         let Some(session) = self.sessions.answerable(conn) else { return };
         self.quotas.review(cx, session);
     }
 
-    #[inline]
-    pub fn next_quota_wake(&self) -> Option<Monotonic> {
-        self.quotas.wake_at
-    }
-
     /// Sends the report that is due, and continues the connections whose pause is over.
-    pub fn wake_quotas(&mut self, cx: &mut Cx<'_>) {
+    pub fn wake(&mut self, cx: &mut Cx<'_>) {
         self.quotas.allowances.report(cx);
         while let Some(&Pause { until, conn, .. }) = self.quotas.paused.first()
             && until <= cx.now.monotonic
@@ -394,7 +416,7 @@ impl Connections {
         }
         if session.wait == Wait::Quota {
             session.wait = Wait::Turn;
-            self.ready.push_back(conn);
+            self.sessions.queue_turn(conn);
         }
     }
 }

@@ -1,18 +1,35 @@
 //! All sessions of a shard, by the driver's connection index, with the number of clients for each IP address.
+//!
+//! [`Sessions`] orders the reads, sends and closes of their sockets. It never decides on a request.
 
 use std::collections::BTreeMap;
 
 use corelog_base::io::connection::{Conn, RemoteAddr};
+use corelog_base::io::memory::Piece;
+use corelog_base::limits::SEND_BYTES_MAX;
+use corelog_protocol::message::{AnyMessage, Encoder, Message};
 
-use super::{Phase, Role, Session};
+use super::outgoing::Outgoing;
+use super::{Phase, Reading, Role, Session, Wait};
+use crate::Cx;
+use crate::step::effect::Effect;
+use crate::step::turns::{Demand, Turn, Turns};
 
 #[derive(Debug, Default)]
-pub struct Sessions {
+pub(crate) struct Sessions {
     slots: Vec<Option<Box<Session>>>,
     count: u32,
     /// Sessions that count against the connection limits: see [`Self::count_as_client`].
     clients: u32,
     by_address: BTreeMap<[u8; 16], u32>,
+    /// Connections that wait for their turn.
+    ready: Turns<Conn>,
+    /// Connections with frames to send at the end of the step.
+    dirty: Vec<Conn>,
+    /// Connections with a tick count to advance.
+    watched: Vec<Conn>,
+    /// Reused for each message, so that encoding allocates nothing.
+    encoder: Encoder,
 }
 
 impl Sessions {
@@ -21,17 +38,17 @@ impl Sessions {
     }
 
     /// Number of client sessions. Connection limits do not apply to brokers.
-    pub fn client_count(&self) -> u32 {
+    pub(in crate::wire) fn client_count(&self) -> u32 {
         self.clients
     }
 
-    pub fn count_from(&self, peer: RemoteAddr) -> u32 {
+    pub(in crate::wire) fn count_from(&self, peer: RemoteAddr) -> u32 {
         self.by_address.get(&peer.address).copied().unwrap_or(0)
     }
 
     /// # Panics
     /// If the driver has given the index to two connections at once.
-    pub fn insert(&mut self, session: Session) {
+    pub(in crate::wire) fn insert(&mut self, session: Session) {
         let at = session.conn.index as usize;
         if self.slots.len() <= at {
             self.slots.resize_with(at + 1, || None);
@@ -43,7 +60,7 @@ impl Sessions {
 
     /// Counts a session against the connection limits from now on. With a cluster key that begins at its login, so that
     /// strangers cannot take the places of users.
-    pub fn count_as_client(&mut self, conn: Conn) {
+    pub(in crate::wire) fn count_as_client(&mut self, conn: Conn) {
         let Some(session) = self.get_mut(conn).filter(|session| !session.is_counted) else {
             return;
         };
@@ -53,7 +70,7 @@ impl Sessions {
         *self.by_address.entry(address).or_insert(0) += 1;
     }
 
-    pub fn remove(&mut self, conn: Conn) -> Option<Box<Session>> {
+    pub(in crate::wire) fn remove(&mut self, conn: Conn) -> Option<Box<Session>> {
         self.get(conn)?;
         let session = self.slots[conn.index as usize].take()?;
         self.count -= 1;
@@ -64,7 +81,7 @@ impl Sessions {
     }
 
     /// Marks a session as that of another broker, so that the client limits do not apply to it.
-    pub fn set_role(&mut self, conn: Conn, role: Role) {
+    pub(in crate::wire) fn set_role(&mut self, conn: Conn, role: Role) {
         let Some(session) = self.get_mut(conn) else { return };
         session.role = role;
         let peer = session.peer;
@@ -84,34 +101,232 @@ impl Sessions {
 
     /// The session of this connection. `None` if it is closed, even if a new connection has the same index.
     #[inline]
-    pub fn get(&self, conn: Conn) -> Option<&Session> {
-        let session = self.slots.get(conn.index as usize)?.as_deref()?;
-        (session.conn == conn).then_some(session)
+    pub(in crate::wire) fn get(&self, conn: Conn) -> Option<&Session> {
+        find(&self.slots, conn)
     }
 
     #[inline]
-    pub fn get_mut(&mut self, conn: Conn) -> Option<&mut Session> {
-        let session = self.slots.get_mut(conn.index as usize)?.as_deref_mut()?;
-        (session.conn == conn).then_some(session)
+    pub(in crate::wire) fn get_mut(&mut self, conn: Conn) -> Option<&mut Session> {
+        find_mut(&mut self.slots, conn)
     }
 
     /// All connection indexes in use are below this number.
-    pub fn slot_count(&self) -> usize {
+    pub(in crate::wire) fn slot_count(&self) -> usize {
         self.slots.len()
     }
 
     /// The session that has this connection index now.
-    pub fn at_index(&self, index: usize) -> Option<&Session> {
+    pub(in crate::wire) fn at_index(&self, index: usize) -> Option<&Session> {
         self.slots.get(index)?.as_deref()
     }
 
     /// The session, unless it is closing.
     #[inline]
-    pub fn answerable(&mut self, conn: Conn) -> Option<&mut Session> {
+    pub(in crate::wire) fn answerable(&mut self, conn: Conn) -> Option<&mut Session> {
         self.get_mut(conn).filter(|session| session.phase != Phase::Closing)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Session> {
+    pub(in crate::wire) fn iter(&self) -> impl Iterator<Item = &Session> {
         self.slots.iter().flatten().map(|session| &**session)
     }
+}
+
+/// Reads, sends, turns and ticks.
+impl Sessions {
+    pub(in crate::wire) fn set_phase(&mut self, conn: Conn, phase: Phase) {
+        if let Some(session) = self.answerable(conn) {
+            session.phase = phase;
+        }
+    }
+
+    pub(in crate::wire) fn order_receive(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        target: Option<Piece>,
+    ) {
+        let Some(session) = self.answerable(conn) else { return };
+        let reading = if target.is_some() { Reading::Own } else { Reading::Shared };
+        if reading == Reading::Shared && session.reading == Reading::Shared {
+            return;
+        }
+        session.reading = reading;
+        cx.effects.push(Effect::Receive { conn, target });
+    }
+
+    /// Returns the send queue of a connection for one more frame, which leaves at the end of the step. `None` if the
+    /// connection is closing.
+    #[inline]
+    pub(in crate::wire) fn outgoing(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+    ) -> Option<&mut Outgoing> {
+        let session = find_mut(&mut self.slots, conn).filter(|session| !session.is_closing())?;
+        if !std::mem::replace(&mut session.is_dirty, true) {
+            self.dirty.push(conn);
+        }
+        cx.counters.frames_out += 1;
+        Some(&mut session.outgoing)
+    }
+
+    /// Sends a complete frame.
+    pub(in crate::wire) fn send_bytes(&mut self, cx: &mut Cx<'_>, conn: Conn, frame: &[u8]) {
+        if let Some(outgoing) = self.outgoing(cx, conn) {
+            outgoing.copy_in(cx.memory, frame);
+        }
+    }
+
+    /// Sends a message without a payload.
+    pub(in crate::wire) fn send_message(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        correlation: u64,
+        message: &impl Message,
+    ) {
+        self.send_with_payload(cx, conn, correlation, message.as_any(), Vec::new());
+    }
+
+    /// Sends a message with its payload. Takes over the references of the payload's pieces.
+    pub(in crate::wire) fn send_with_payload(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        correlation: u64,
+        message: AnyMessage<'_>,
+        pieces: Vec<Piece>,
+    ) {
+        // The encoder is taken out, since the send queue borrows all sessions.
+        let mut encoder = std::mem::take(&mut self.encoder);
+        match self.outgoing(cx, conn) {
+            Some(outgoing) => {
+                let bytes = encoder.encode_any(message, correlation);
+                outgoing.frame(cx.memory, bytes.len()).copy_from_slice(bytes);
+                pieces.into_iter().for_each(|piece| outgoing.payload(cx.memory, piece));
+            }
+            None => pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot)),
+        }
+        self.encoder = encoder;
+    }
+
+    pub fn flush_dirty(&mut self, cx: &mut Cx<'_>) {
+        let mut dirty: Vec<Conn> = std::mem::take(&mut self.dirty);
+        for &conn in &dirty {
+            let Some(session) = self.get_mut(conn) else { continue };
+            session.is_dirty = false;
+            let bytes = session.outgoing.flush(cx.memory, cx.effects, conn);
+            if bytes > 0 {
+                session.recount_requests();
+                session.usage.bytes_out += bytes as u64;
+                cx.counters.bytes_out += bytes as u64;
+                cx.counters.sends += 1;
+                self.watch(conn);
+            }
+        }
+        dirty.clear();
+        self.dirty = dirty;
+    }
+
+    pub fn on_sent(&mut self, conn: Conn) {
+        let Some(session) = self.get_mut(conn) else { return };
+        session.outgoing.sent();
+        session.recount_requests();
+        session.timeouts.ticks_send = 0;
+        if session.wait == Wait::Sends && session.outgoing.pending_bytes() <= SEND_BYTES_MAX / 2 {
+            session.wait = Wait::Turn;
+            self.ready.push_back(conn);
+        }
+    }
+
+    /// The demand of the connections that wait for their turn.
+    #[inline]
+    pub fn demand(&self) -> Demand {
+        self.ready.demand()
+    }
+
+    /// Takes the connection whose turn it is.
+    pub fn begin_turn(&mut self, cx: &mut Cx<'_>) -> Option<(Turn, Conn)> {
+        self.ready.begin(cx, |conn| find(&self.slots, *conn).map(Session::paying_account))
+    }
+
+    pub fn end_turn(&mut self, cx: &mut Cx<'_>, turn: Turn) {
+        self.ready.end(cx, turn);
+    }
+
+    /// Counts ticks for this connection until none of its timeouts is running.
+    pub(in crate::wire) fn watch(&mut self, conn: Conn) {
+        if let Some(session) = self.get_mut(conn)
+            && !session.timeouts.is_watched
+        {
+            session.timeouts.is_watched = true;
+            self.watched.push(conn);
+        }
+    }
+
+    /// Orders the connection to be closed. The session and its buffers stay until `Event::Closed`.
+    pub fn close(&mut self, cx: &mut Cx<'_>, conn: Conn, after_sends: bool) {
+        let Some(session) = self.answerable(conn) else { return };
+        // Replies written in this step leave before the close.
+        let bytes = session.outgoing.flush(cx.memory, cx.effects, conn);
+        session.phase = Phase::Closing;
+        session.wait = Wait::No;
+        session.timeouts.ticks_send = 0;
+        cx.counters.bytes_out += bytes as u64;
+        cx.counters.sends += u64::from(bytes > 0);
+        cx.effects.push(Effect::Close { conn, after_sends });
+        if after_sends {
+            self.watch(conn);
+        }
+    }
+
+    pub(in crate::wire) fn close_where(
+        &mut self,
+        cx: &mut Cx<'_>,
+        is_chosen: impl Fn(Role) -> bool,
+    ) {
+        let chosen = self.iter().filter(|session| is_chosen(session.role));
+        for conn in chosen.map(|session| session.conn).collect::<Vec<_>>() {
+            self.close(cx, conn, true);
+        }
+    }
+
+    /// Queues a connection whose session has just begun to wait with [`Wait::Turn`].
+    #[inline]
+    pub(in crate::wire) fn queue_turn(&mut self, conn: Conn) {
+        self.ready.push_back(conn);
+    }
+
+    /// Whether a timeout of some connection is running.
+    #[inline]
+    pub(in crate::wire) fn wants_ticks(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
+    /// Calls `tick` for each watched connection, and stops watching those for which it returns false.
+    pub(in crate::wire) fn tick_watched(&mut self, mut tick: impl FnMut(&mut Self, Conn) -> bool) {
+        let mut watched = std::mem::take(&mut self.watched);
+        watched.retain(|&conn| {
+            let stays = tick(self, conn);
+            if !stays && let Some(session) = self.get_mut(conn) {
+                session.timeouts.is_watched = false;
+            }
+            stays
+        });
+        // Closing a connection may have watched new ones.
+        watched.append(&mut self.watched);
+        self.watched = watched;
+    }
+}
+
+#[inline]
+fn find(slots: &[Option<Box<Session>>], conn: Conn) -> Option<&Session> {
+    let session = slots.get(conn.index as usize)?.as_deref()?;
+    (session.conn == conn).then_some(session)
+}
+
+#[inline]
+fn find_mut(slots: &mut [Option<Box<Session>>], conn: Conn) -> Option<&mut Session> {
+    let session = slots.get_mut(conn.index as usize)?.as_deref_mut()?;
+    (session.conn == conn).then_some(session)
 }

@@ -1,0 +1,89 @@
+//! Gives a new connection its session, or closes it at once if the shard has too many.
+
+use corelog_api::{Grants, Subject};
+use corelog_base::io::connection::{Conn, KeyHolder, ListenerName, RemoteAddr, Transport};
+use corelog_base::limits::PEER_CONNECTIONS_RESERVED;
+
+use super::links::Links;
+use super::places::{Places, is_at_connection_limit, spare_connections};
+use super::session::table::Sessions;
+use super::session::{Phase, Session};
+use crate::Cx;
+use crate::step::effect::Effect;
+
+/// Opens the sessions of accepted connections.
+pub(crate) struct Acceptor<'a> {
+    pub(super) sessions: &'a mut Sessions,
+    pub(super) places: &'a mut Places,
+    pub(super) links: &'a Links,
+}
+
+impl Acceptor<'_> {
+    /// Accepts a new connection, or closes it at once.
+    pub fn on_opened(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        peer: RemoteAddr,
+        transport: Transport,
+        listener: ListenerName,
+        is_stopping: bool,
+    ) {
+        // Clients must not use up the connections that other brokers need. Hosts of brokers get a few more, until the
+        // hello identifies the sender.
+        let reserved =
+            if self.links.is_host_of_broker(cx, peer) { PEER_CONNECTIONS_RESERVED } else { 0 };
+        // A few connections above the limit stay until their hello, whose answer tells the client the reason.
+        let spare = spare_connections(cx);
+        let mut session = Session::new(cx, conn, peer, transport);
+        session.listener = listener;
+        self.open(cx, session, reserved + spare, is_stopping);
+    }
+
+    /// Accepts the new connection of a Kafka client, or closes it at once.
+    pub fn on_kafka_opened(
+        &mut self,
+        cx: &mut Cx<'_>,
+        conn: Conn,
+        peer: RemoteAddr,
+        transport: Transport,
+        listener: ListenerName,
+        is_stopping: bool,
+    ) {
+        let mut session = Session::for_kafka(cx, conn, peer, transport);
+        session.listener = listener;
+        if cx.config.security.is_some() {
+            session.phase = Phase::Authenticating;
+        }
+        self.open(cx, session, 0, is_stopping || cx.view.is_self_removed());
+    }
+
+    /// `reserved`: the number of connections above the limits that this kind of session may use.
+    fn open(&mut self, cx: &mut Cx<'_>, mut session: Session, reserved: u32, is_stopping: bool) {
+        let (conn, peer) = (session.conn, session.peer);
+        let is_full = is_at_connection_limit(cx, self.sessions, peer, reserved);
+        if is_full {
+            self.places.report_connection_limit(cx, self.sessions, peer);
+        }
+        if is_full || is_stopping {
+            cx.counters.connections_refused += 1;
+            cx.effects.push(Effect::Close { conn, after_sends: false });
+            return;
+        }
+        cx.counters.connections_opened += 1;
+        if cx.config.security.is_none() {
+            session.grants = Grants::new(Subject::unsecured(peer.socket_address().ip(), ""));
+            session.follow_subject();
+        }
+        let is_broker = matches!(session.transport, Transport::ClusterKey(KeyHolder::Broker(_)));
+        self.sessions.insert(session);
+        if cx.config.security.is_none() {
+            self.sessions.count_as_client(conn);
+            self.places.await_first_request(cx, self.sessions, conn, peer.socket_address().ip());
+        } else if !is_broker {
+            self.places.await_login(cx, self.sessions, conn, peer.socket_address().ip());
+        }
+        self.sessions.order_receive(cx, conn, None);
+        self.sessions.watch(conn);
+    }
+}

@@ -1,0 +1,199 @@
+//! Connections of Kafka's clients. The crate `corelog_kafka` knows their bytes; this folder gives it buffers and turns.
+//!
+//! Kafka's responses must leave in the order of the requests. So a connection has either open Produce requests, any
+//! number of them, or one *exchange*: a request of another kind. A request that does not fit that rule waits, unread.
+
+pub(super) mod exchanges;
+pub(super) mod reader;
+pub(super) mod responder;
+
+use corelog_api::Grants;
+use corelog_base::io::connection::{Conn, ListenerName};
+use corelog_base::io::time::Monotonic;
+use corelog_base::limits::KAFKA_OPEN_BATCHES_MAX;
+use corelog_kafka::codec::Encoded;
+use corelog_kafka::{
+    ClientFamily, Exchange, FetchSession, GroupTimes, Identity, Produces, ShareSession,
+    Surroundings, TopicList,
+};
+use corelog_protocol::frame::FrameKind;
+
+use super::session::Wait;
+use super::session::table::Sessions;
+use crate::Cx;
+use crate::step::admission::Line;
+
+/// The tag of each ticket of a Kafka connection.
+pub(super) const TICKET_TAG: u8 = u8::MAX;
+const _: () = assert!(FrameKind::from_wire(TICKET_TAG).is_none());
+
+/// Each request begins with its length, and then its API key.
+pub(super) const LENGTH_BYTES: usize = 4;
+pub(super) const START_BYTES: usize = LENGTH_BYTES + 2;
+
+/// A stored batch up to this size is copied into the response. One system call sends only 64 pieces.
+const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
+
+const NO_ROOM: &str =
+    "its share of the shard's memory has no room for the request: see `corelog clients`";
+
+/// The open requests of one connection.
+#[derive(Debug, Default)]
+pub struct KafkaSession {
+    produces: Produces,
+    exchange: Option<Exchange>,
+    client_family: ClientFamily,
+    /// A request other than ApiVersions has been answered, or a Produce request has begun.
+    has_served: bool,
+    /// When the connection is closed to wake its client, unless its transaction goes on first.
+    wake_client_at: Option<Monotonic>,
+    /// Created by the first request that fetches or acknowledges records of a share group.
+    share: Option<ShareSession>,
+    /// Created by the first Fetch.
+    fetch: Option<FetchSession>,
+    /// The connection is in the queue of [`exchanges::Exchanges`].
+    is_runnable: bool,
+    /// Size of the list of topics in the response to the latest request. Other connections share its buffers.
+    list_bytes: usize,
+    /// Heap bytes that count against the shard's budget.
+    held_bytes: usize,
+    /// The part of `held_bytes` for the fetch session and the share session.
+    session_bytes: usize,
+}
+
+impl KafkaSession {
+    /// Whether a part of a request has arrived, and the rest is missing.
+    pub fn is_within_request(&self) -> bool {
+        self.produces.is_arriving()
+    }
+
+    pub(super) fn wake_client_at(&self) -> Option<Monotonic> {
+        self.wake_client_at
+    }
+
+    /// Heap bytes of the open requests.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    pub(super) fn session_bytes(&self) -> usize {
+        self.session_bytes
+    }
+
+    pub(super) fn list_bytes(&self) -> usize {
+        self.list_bytes
+    }
+
+    /// Gives the exchange the turn or the list that it needs.
+    pub(super) fn resume(&mut self, cx: &mut Cx<'_>, list: Option<&TopicList>) {
+        if let Some(exchange) = &mut self.exchange {
+            exchange.resume(list, cx.memory);
+            self.list_bytes = list.map_or(0, TopicList::bytes);
+        }
+    }
+
+    /// Makes the Fetch that has just begun answer without records.
+    pub(super) fn withhold_records(&mut self) {
+        if let Some(exchange) = &mut self.exchange {
+            exchange.withhold_records();
+        }
+    }
+
+    /// Brings the shard's budget up to date.
+    fn recount(&mut self, cx: &mut Cx<'_>) {
+        cx.release(self.held_bytes);
+        self.session_bytes = self.fetch.as_ref().map_or(0, FetchSession::held_bytes)
+            + self.share.as_ref().map_or(0, ShareSession::held_bytes);
+        self.held_bytes = self.produces.held_bytes()
+            + self.exchange.as_ref().map_or(0, Exchange::held_bytes)
+            + self.session_bytes;
+        cx.hold(self.held_bytes);
+    }
+
+    /// Whether the connection is not read until some batches have their results. That slows a producer down, where
+    /// batches for other shards or slow disks would otherwise fill the budget and be refused. Requests count too:
+    /// finished ones pile up behind one that waits.
+    fn has_too_many_batches(&self, cx: &Cx<'_>) -> bool {
+        self.produces.open_batch_count() >= KAFKA_OPEN_BATCHES_MAX
+            || self.produces.open_request_count() > KAFKA_OPEN_BATCHES_MAX
+            || self.produces.open_batch_bytes() >= cx.config.working_bytes() / 16
+    }
+}
+
+fn surroundings<'a>(
+    cx: &'a Cx<'_>,
+    grants: &'a Grants,
+    listener: ListenerName,
+) -> Surroundings<'a> {
+    let config = &*cx.config;
+    let identity = Identity {
+        cluster: config.cluster,
+        broker: config.broker,
+        shard: config.shard,
+        shards: config.shards,
+        listener,
+        is_clustered: config.is_clustered(),
+        has_logins: config.security.is_some(),
+        default_retention_ms: config.log.default_retention_ms(),
+        groups: GroupTimes {
+            session_timeout_ms: config.groups.session_timeout_ms,
+            heartbeat_interval_ms: config.groups.heartbeat_interval_ms,
+            offsets_retention_ms: config.groups.offsets_retention_ms,
+        },
+    };
+    Surroundings {
+        identity,
+        settings: config.kafka,
+        view: cx.view,
+        grants,
+        now: cx.now,
+        room_bytes: cx.room(),
+    }
+}
+
+/// Frees a connection's fetch session. Its consumer gets the usual error for an evicted one, and makes a full fetch.
+pub(super) fn end_fetch_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn) {
+    let Some(session) = sessions.get_mut(conn) else { return };
+    if let Some(kafka) = &mut session.kafka {
+        kafka.fetch = None;
+        kafka.recount(cx);
+        session.recount_requests();
+    }
+}
+
+/// Gives a turn to a connection that has waited for results.
+pub(super) fn continue_reading(cx: &Cx<'_>, sessions: &mut Sessions, conn: Conn) {
+    if let Some(session) = sessions.answerable(conn)
+        && session.wait == Wait::Results
+        && session.kafka.as_ref().is_some_and(|kafka| !kafka.has_too_many_batches(cx))
+    {
+        session.wait = Wait::Turn;
+        sessions.queue_turn(conn);
+    }
+}
+
+/// Queues a response. Its stored batches get references of their own.
+fn send_response(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn, response: &Encoded) {
+    // One commit can answer hundreds of fetches in a step. They were admitted before any of them had its copy.
+    let lens = response.batches.iter().map(|(_, batch)| batch.len);
+    let copied_bytes: u32 = lens.filter(|len| *len <= COPIED_BATCH_BYTES_MAX).sum();
+    let may_copy = copied_bytes > 0
+        && cx.room_below(Line::Shares) > copied_bytes as usize + cx.config.memory_bytes / 8;
+    let Some(outgoing) = sessions.outgoing(cx, conn) else { return };
+    let mut gathered = Vec::new();
+    let mut sent = 0;
+    for &(position, batch) in &response.batches {
+        gathered.extend_from_slice(&response.bytes[sent..position]);
+        sent = position;
+        if may_copy && batch.len <= COPIED_BATCH_BYTES_MAX {
+            gathered.extend_from_slice(cx.memory.piece(batch));
+        } else {
+            outgoing.copy_in(cx.memory, &gathered);
+            gathered.clear();
+            cx.memory.retain(batch.slot);
+            outgoing.payload(cx.memory, batch);
+        }
+    }
+    outgoing.copy_in(cx.memory, &gathered);
+    outgoing.copy_in(cx.memory, &response.bytes[sent..]);
+}
