@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_api::{Refusal, Reply, Request};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::RETRY_AFTER_MS;
+use corelog_base::limits::{FETCH_WAIT_MS_MAX, RETRY_AFTER_MS};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{LaneId, PartitionId};
@@ -139,8 +139,8 @@ async fn fetch(
     } else {
         broker.reserve(wanted.len() * PARTITION_BYTES).await;
         exchange.add_wanted(wanted);
-        let deadline = broker.now().monotonic
-            + Nanos::from_millis(request.max_wait_ms.max(WAIT_MS_MIN) as u64);
+        let wait_ms = request.max_wait_ms.clamp(WAIT_MS_MIN, FETCH_WAIT_MS_MAX.cast_signed());
+        let deadline = broker.now().monotonic + Nanos::from_millis(wait_ms as u64);
         exchange.lease(request.max_records as u32, request.max_bytes.max(0) as u32, deadline).await;
     }
     Ok(exchange.respond().await)

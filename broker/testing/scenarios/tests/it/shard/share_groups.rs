@@ -1,7 +1,7 @@
 //! Kafka's share groups on three brokers, of which each leads two partitions of the topic "t".
 
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::STEP_WORK_MAX;
+use corelog_base::limits::{FETCH_WAIT_MS_MAX, STEP_WORK_MAX};
 use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
 use corelog_kafka::KafkaError;
 use corelog_kafka::codec::Uuid;
@@ -598,4 +598,18 @@ fn large_records_of_a_share_fetch_count_as_copied_bytes() {
     let request = scene.fetch_request(&mut session, 2_000);
     assert_eq!(leased(scene.call_on(session.broker, session.client, &request)), [(3, 1)]);
     assert!(scene.cluster.world(session.broker).step_work_max <= STEP_WORK_MAX);
+}
+
+#[test]
+fn share_fetch_waits_no_longer_than_a_fetch() {
+    let mut scene = Scene::new();
+    let mut session = scene.session("a", 0);
+    assert_eq!(scene.fetch(&mut session), []);
+
+    let request = scene.fetch_request(&mut session, i32::MAX);
+    let version = *ShareFetchRequest::VERSIONS.end();
+    scene.cluster.world(session.broker).kafka_ask(session.client, version, 1, &request);
+    scene.cluster.pass(Nanos::from_millis(u64::from(FETCH_WAIT_MS_MAX) + 1_000));
+    let world = scene.cluster.world(session.broker);
+    assert!(world.kafka_take::<ShareFetchRequest>(session.client, version).is_some());
 }
