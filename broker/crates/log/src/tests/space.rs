@@ -332,6 +332,28 @@ fn start_on_a_full_disk_serves_reads_and_takes_appends_when_space_returns() {
 }
 
 #[test]
+fn stop_at_any_moment_of_a_start_on_a_full_disk_ends_the_log() {
+    for order_count in 0.. {
+        let mut former = Rig::fresh();
+        former.commit_each(P, 0..5, 3_000);
+        let mut disk = former.disk.after_power_cut(|_, _| false);
+        let prepared = (*disk.segments().last().unwrap()).to_owned();
+        disk.files.remove(&prepared);
+        disk.free_bytes = 0;
+
+        let mut rig = Rig::new(config(), disk);
+        for _ in 0..order_count {
+            rig.complete(|_| true);
+        }
+        let is_start_over = rig.orders.is_empty();
+        rig.stop();
+        if is_start_over {
+            return;
+        }
+    }
+}
+
+#[test]
 fn active_segment_is_zeroed_ahead_only_for_small_commits() {
     for (len, count, fills) in [(100, 700, true), (200 << 10, 60, false)] {
         let mut config = config();

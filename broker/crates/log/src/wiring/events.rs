@@ -81,7 +81,8 @@ impl Log {
             self.common.fail(failure);
         }
         // A replicated log waits for space instead: its replica acknowledges and votes only when the log is open.
-        if self.segments.preparer.is_full() && !self.common.config.replicated {
+        let may_run = self.lifecycle.is_opening() && !self.common.config.replicated;
+        if may_run && self.segments.preparer.is_full() {
             self.lifecycle.announce_recovered(&mut self.common, false);
         }
     }
