@@ -79,7 +79,7 @@ fn timers_fire_while_a_call_hangs_and_the_call_completes_beside_a_busy_task() {
     });
 }
 
-/// Without this, a shard would go on after a failed assertion, in a build that unwinds.
+/// A shard must not go on after a failed assertion, even in a build whose panics unwind.
 #[test]
 fn panic_of_a_task_ends_the_executor_before_another_task_runs() {
     for backend in IoBackend::ALL.into_iter().filter(|backend| is_available(*backend)) {

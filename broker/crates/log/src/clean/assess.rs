@@ -18,7 +18,7 @@ pub struct Assessment {
     pub candidate: Candidate,
     /// To be stored with the segment until the next tick.
     pub state: CleaningState,
-    /// Since when the segment has been due, if it is.
+    /// The time at which the segment became due for a rewrite. `None` if it is not due.
     pub due_at: Option<Monotonic>,
     /// A rewrite is allowed and worthwhile, now or after a wait.
     pub is_cleanable: bool,
@@ -76,7 +76,8 @@ impl Cleaner {
             self.erasure.is_some_and(|erasure| erasure.is_due(sealed, cx.partitions, now));
         let is_urgent = superseded.is_strict || is_cheap || is_erased;
 
-        // At half, a rewrite frees as much as it writes. A low disk accepts a worse trade.
+        // A rewrite that keeps half of the segment frees as much as it writes. When space is low,
+        // freeing an eighth is enough.
         let eighths_max = if self.is_space_low { 7 } else { 4 };
         let is_worthwhile = is_urgent || 8 * kept_bytes <= eighths_max * file_bytes;
 

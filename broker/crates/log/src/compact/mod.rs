@@ -225,7 +225,8 @@ impl Compactor {
     /// Holds strict rewrites back while more scans are due. A segment with 100 partitions would
     /// otherwise be rewritten 100 times. `due_round`: the oldest round that is not scanned yet.
     fn gather_strict_rewrites(&mut self, image: &UpkeepImage, due_round: Option<u64>) {
-        // Once findings wait, the limit stands still. So later rounds cannot delay them for ever.
+        // `gathered_round` stands still while the findings of a scan wait for their rewrite.
+        // Otherwise later rounds could delay that rewrite for ever.
         let are_findings_waiting = self.points(image).any(|(point, progress)| {
             progress.is_purging(point) && progress.scanned_round() <= self.gathered_round
         });

@@ -1,4 +1,4 @@
-//! The section of a checkpoint that says who has created each item in the tables of producers and
+//! The section of a checkpoint that names the owner of each item in the tables of producers and
 //! transactions.
 //!
 //! The *owner* of an item is an [`Account`]: a user, an application without a login, or the broker
