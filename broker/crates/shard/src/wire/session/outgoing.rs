@@ -7,6 +7,9 @@ use corelog_base::io::connection::{Conn, SendQueue};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::limits::SLOT_BYTES_MIN;
 
+/// A longer reply leaves in several sends. Each completed one shows that a slow client makes progress, and frees its share.
+const SEND_BYTES_TARGET: usize = 1 << 20;
+
 #[derive(Debug, Default)]
 pub struct Outgoing {
     /// Buffer being filled. The range `mark..filled` is not in `pieces` yet. The first piece of the buffer takes over
@@ -89,8 +92,17 @@ impl Outgoing {
             return 0;
         }
         let bytes = std::mem::take(&mut self.pieces_bytes);
-        sends.push_send(conn, self.pieces.drain(..));
-        self.sends.push_back(bytes);
+        let mut first = 0;
+        let mut send_bytes = 0;
+        for (at, piece) in self.pieces.iter().enumerate() {
+            send_bytes += piece.len as usize;
+            if send_bytes >= SEND_BYTES_TARGET || at + 1 == self.pieces.len() {
+                sends.push_send(conn, self.pieces[first..=at].iter().copied());
+                self.sends.push_back(std::mem::take(&mut send_bytes));
+                first = at + 1;
+            }
+        }
+        self.pieces.clear();
         self.unsent_bytes += bytes;
         bytes
     }
