@@ -63,10 +63,29 @@ pub enum FetchDialect {
     /// The reply must fit into one frame.
     Native,
     /// If a follower in the client's `rack` has caught up, the leader answers `Moved` instead of records.
-    Kafka { rack: Option<Box<str>> },
+    Kafka { rack: Option<Box<str>>, round: FetchRound },
+}
+
+/// The response to a Kafka client is filled by several fetches of the broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FetchRound {
+    /// May wait for new records, for the disk, and for the bucket.
+    First,
+    /// Takes only batches that are in memory.
+    Further,
+    /// Takes no batches. It has the positions and limits of the client's next request, for which the logs read ahead.
+    Ahead,
 }
 
 impl FetchDialect {
+    /// A native fetch has only a first round.
+    pub fn round(&self) -> FetchRound {
+        match self {
+            Self::Native => FetchRound::First,
+            Self::Kafka { round, .. } => *round,
+        }
+    }
+
     /// Upper bound of the whole reply, but for its first batch. `frame_bytes_max`: the limit of a native frame.
     pub fn reply_bytes_max(&self, frame_bytes_max: usize) -> usize {
         match self {

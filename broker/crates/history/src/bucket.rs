@@ -153,8 +153,14 @@ impl Bucket {
         self.read_memory.amount_max()
     }
 
-    pub fn is_read_memory_awaited(&self) -> bool {
-        self.read_memory.is_awaited()
+    /// The part of the memory that read-ahead may fill. The rest stays free for readers that wait.
+    pub fn ahead_bytes_max(&self) -> usize {
+        self.read_bytes_max() / 2
+    }
+
+    /// Whether records that no reader needs yet may take so many bytes.
+    pub fn can_spare(&self, bytes: usize) -> bool {
+        self.read_bytes() + bytes <= self.ahead_bytes_max() && !self.read_memory.is_awaited()
     }
 
     /// Whether jobs that wait for a turn or for memory have to be polled again.

@@ -71,6 +71,7 @@ pub struct Exchange {
     broker: Broker,
     /// The stored entries that a fetch has returned, or a list of topics. The exchange owns their references.
     pieces: Vec<Piece>,
+    fetched_bytes: usize,
 }
 
 /// The state of an exchange after a poll.
@@ -198,7 +199,7 @@ impl Exchange {
         let translating = translate::start(&broker, &mut reader)?;
         let decoded_bytes = heap_bytes_max - reader.heap_bytes_left();
         broker.mailbox().held_bytes = EXCHANGE_BYTES + 3 * decoded_bytes;
-        Ok(Self { translating, broker, pieces: Vec::new() })
+        Ok(Self { translating, broker, pieces: Vec::new(), fetched_bytes: 0 })
     }
 
     /// Gives the exchange the share session of its connection, which is created for the first request that needs one.
@@ -335,6 +336,7 @@ impl Exchange {
             {
                 list_entries(memory, piece, &mut mailbox.fetched);
                 self.pieces.push(piece);
+                self.fetched_bytes += piece.len as usize;
             }
         }
         mailbox.results.insert(call, result);
@@ -348,6 +350,11 @@ impl Exchange {
     /// Estimate of the heap bytes, for the shard's budget. It changes only during a poll.
     pub fn held_bytes(&self) -> usize {
         self.broker.mailbox().held_bytes
+    }
+
+    /// Bytes of the pool that wait for the response. The client's account pays for them.
+    pub fn fetched_bytes(&self) -> usize {
+        self.fetched_bytes
     }
 
     /// Ends the exchange, answered or not.

@@ -67,7 +67,7 @@ pub use disk_copy::CopyState;
 use disk_copy::DiskCopy;
 pub use format::transactions::{LaneTransaction, TransactionEntry, TransactionNumber};
 use read::{BucketReads, Reads};
-pub use read::{ColdFetch, ColdPartition, Prefetch, ReadFailure, TimestampFilter};
+pub use read::{ColdFetch, ColdPartition, ReadFailure, TimestampFilter};
 use recover::Recovery;
 pub use recover::walk::{Item, WalkedCommit, Walker};
 use repair::damage::Damage;
@@ -81,10 +81,10 @@ use state::starts::PendingStarts;
 use state::tail::Tail;
 pub use state::transactions::{AtomicHistory, Transactions};
 pub use step::{
-    AppendError, Appended, Body, BucketAccess, Compaction, CopyError, FlushMethod, Io, LaneRead,
-    Located, LogConfig, LogCounters, LogEvent, LogFailure, LogSettings, LogSpace, Lookup, LossKind,
-    LostFile, NO_PARTITION, NewEntry, OpIds, PartitionBounds, PartitionBytes, ProducerInfo, Read,
-    ReadId, RecoveryReport, Replayed, Retention, Thinning, Tiering,
+    AppendError, Appended, Body, BucketAccess, ColdSource, Compaction, CopyError, FlushMethod, Io,
+    LaneRead, LoadId, Located, LogConfig, LogCounters, LogEvent, LogFailure, LogSettings, LogSpace,
+    Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, OpIds, PartitionBounds, PartitionBytes,
+    ProducerInfo, Read, ReadId, RecoveryReport, Replayed, Retention, Thinning, Tiering,
 };
 use step::{Common, Lifecycle, Ticks};
 use store::manifest::ManifestFile;

@@ -1,10 +1,11 @@
 //! Fetch: one fetch of the broker for all partitions. The stored batches go to the client as they are.
 //!
 //! A full fetch names all its partitions, and may begin a session. `incremental_fetch.rs` continues that.
+//! For a consumer that is behind, `fetch_rounds.rs` adds further fetches of the broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_api::{FetchDialect, Refusal, Reply, Request};
+use corelog_api::{FetchDialect, FetchRound, Refusal, Reply, Request};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{KAFKA_FETCH_PARTITIONS_MAX, RETRY_AFTER_MS};
@@ -15,6 +16,7 @@ use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
 use super::fetch_answer::{FetchAnswer, WrittenTopics};
+use super::fetch_rounds::fill_response;
 use super::incremental_fetch::{continue_session, open_session};
 use super::placement::NO_NODE;
 use crate::codec::{Records, Uuid, Writer};
@@ -65,12 +67,59 @@ struct Wanted {
     error: KafkaError,
 }
 
+/// One fetch of the broker.
+pub(super) struct Round {
+    pub kind: FetchRound,
+    pub partitions: Vec<FetchPartition>,
+    pub bytes_max: u32,
+    /// With a wait it is a long poll.
+    pub wait_max_ms: u32,
+}
+
 /// The result of the broker's fetch for one partition.
-struct Found {
-    result: FetchedPartition,
-    batches: Vec<Piece>,
-    /// The offset behind the batches that were read, if there are some and compaction has emptied them all.
-    end_of_empty_batches: Option<Offset>,
+pub(super) struct Found {
+    pub result: FetchedPartition,
+    pub batches: Vec<Piece>,
+    /// The offset behind the batches that were read, if there are some.
+    pub end: Option<Offset>,
+    /// False if compaction has emptied all these batches.
+    has_records: bool,
+}
+
+impl Round {
+    pub fn first(
+        request: &FetchRequest,
+        partitions: Vec<FetchPartition>,
+        wait_max_ms: u32,
+    ) -> Self {
+        let bytes_max = not_negative(request.max_bytes);
+        Self { kind: FetchRound::First, partitions, bytes_max, wait_max_ms }
+    }
+}
+
+impl Found {
+    pub fn end_of_empty_batches(&self) -> Option<Offset> {
+        self.end.filter(|_| !self.has_records)
+    }
+
+    pub fn readable_end(&self, request: &FetchRequest) -> Offset {
+        let read_committed = request.isolation_level == READ_COMMITTED;
+        if read_committed { self.result.stable_end } else { self.result.committed_end }
+    }
+
+    /// Adds the result of a later round, whose bounds cover the batches of both.
+    pub fn append(&mut self, mut later: Self) {
+        // A transaction may have batches in both rounds. Clients expect it once, and in the order of the offsets.
+        let aborted = &mut later.result.aborted;
+        aborted.append(&mut self.result.aborted);
+        aborted.sort_by_key(|range| range.first);
+        aborted.dedup();
+
+        self.result = later.result;
+        self.batches.append(&mut later.batches);
+        self.end = later.end;
+        self.has_records |= later.has_records;
+    }
 }
 
 pub(super) async fn fetch(broker: &Broker, mut request: FetchRequest) -> FetchAnswer {
@@ -156,17 +205,17 @@ async fn read_plan(
 
     // The client must learn of errors at once.
     let wait_ms = if partitions.len() < plan.partitions.len() { 0 } else { wait_ms };
-    let mut found = read(broker, request, partitions.clone(), wait_ms).await;
-    broker.hold_only(held_bytes + 2 * found.len() * size_of::<Found>());
+    let mut found = read(broker, request, Round::first(request, partitions.clone(), wait_ms)).await;
+    let held_bytes = held_bytes + 2 * found.len() * size_of::<Found>();
+    broker.hold_only(held_bytes);
     read_behind_empty_batches(broker, request, &partitions, &mut found).await;
+    fill_response(broker, request, &partitions, &mut found, held_bytes).await;
 
     // Consumers know no error for an overload, and some make no progress with empty batches. Both would ask again at once.
     let is_overloaded =
         found.values().any(|found| found.result.error == Some(ErrorCode::Overloaded));
-    let has_empty_batches = found.values().any(|found| found.end_of_empty_batches.is_some());
-    let has_records = found
-        .values()
-        .any(|found| !found.batches.is_empty() && found.end_of_empty_batches.is_none());
+    let has_empty_batches = found.values().any(|found| found.end_of_empty_batches().is_some());
+    let has_records = found.values().any(|found| found.has_records);
     if (is_overloaded || has_empty_batches) && !has_records {
         broker.sleep(Nanos::from_millis(RETRY_AFTER_MS.into())).await;
     }
@@ -222,8 +271,11 @@ impl<'a> ResponseBuilder<'a> {
         let Some(partition) = wanted.partition else { return answer };
 
         if let Some(found) = found.remove(&partition.id) {
-            fill(&mut answer, &found.result, broker.version());
-            if found.batches.is_empty() && found.end_of_empty_batches.is_some() {
+            // kafka-go hands a storage error to its application, which then usually stops.
+            let retries_storage_error =
+                broker.version() >= STORAGE_ERROR_FROM && !may_be_kafka_go(broker, request);
+            fill(&mut answer, &found.result, retries_storage_error);
+            if found.batches.is_empty() && found.end_of_empty_batches().is_some() {
                 // Only withheld batches follow. kafka-go takes a response without batches below the end as broken.
                 answer.high_watermark = wanted.position.offset;
                 answer.last_stable_offset = answer.last_stable_offset.min(wanted.position.offset);
@@ -366,7 +418,7 @@ async fn read_behind_empty_batches(
     found: &mut BTreeMap<PartitionId, Found>,
 ) {
     // Empty batches are rare, and this walk is much faster than a lookup of each partition.
-    if found.values().all(|found| found.end_of_empty_batches.is_none()) {
+    if found.values().all(|found| found.end_of_empty_batches().is_none()) {
         return;
     }
 
@@ -374,12 +426,13 @@ async fn read_behind_empty_batches(
         let behind_empty = |wanted: &FetchPartition| {
             let found = found.get(&wanted.partition)?;
             let offset =
-                found.end_of_empty_batches.filter(|end| *end < found.result.committed_end)?;
+                found.end_of_empty_batches().filter(|end| *end < found.result.committed_end)?;
             Some(FetchPartition { offset, ..*wanted })
         };
         let behind = partitions.iter().filter_map(behind_empty).collect();
-        let mut later = read(broker, request, behind, 0).await;
-        later.retain(|_, later| !later.batches.is_empty() || later.end_of_empty_batches.is_some());
+        let mut later = read(broker, request, Round::first(request, behind, 0)).await;
+        later
+            .retain(|_, later| !later.batches.is_empty() || later.end_of_empty_batches().is_some());
         if later.is_empty() {
             return;
         }
@@ -387,13 +440,13 @@ async fn read_behind_empty_batches(
     }
 }
 
-/// Makes the broker's fetch. With a wait it is a long poll.
-async fn read(
+/// Makes one fetch of the broker.
+pub(super) async fn read(
     broker: &Broker,
     request: &FetchRequest,
-    partitions: Vec<FetchPartition>,
-    wait_max_ms: u32,
+    round: Round,
 ) -> BTreeMap<PartitionId, Found> {
+    let Round { kind, partitions, bytes_max, wait_max_ms } = round;
     if partitions.is_empty() {
         return BTreeMap::new();
     }
@@ -403,13 +456,13 @@ async fn read(
     let fetch = Fetch {
         wait_max_ms,
         bytes_min: not_negative(request.min_bytes),
-        bytes_max: not_negative(request.max_bytes),
+        bytes_max,
         partitions,
         // A client without a rack reaches a follower only by mistake, and must look for the leader.
         any_replica: rack.is_some(),
         read_committed: request.isolation_level == READ_COMMITTED,
     };
-    let dialect = FetchDialect::Kafka { rack: rack.map(Into::into) };
+    let dialect = FetchDialect::Kafka { rack: rack.map(Into::into), round: kind };
 
     let results = match broker.call(Request::Fetch(fetch, dialect)).await {
         Ok(Reply::Fetched { partitions, .. }) => partitions,
@@ -421,7 +474,8 @@ async fn read(
 
     // The entries of all partitions come as one list. Each result says how many of its bytes are that partition's.
     let mut entries = broker.take_fetched().into_iter();
-    let takes_empty_batches = takes_empty_batches(broker, request);
+    // An empty batch makes kafka-go read the partition again, and two make it panic.
+    let takes_empty_batches = !may_be_kafka_go(broker, request);
     let mut found = BTreeMap::new();
     for result in results {
         if (found.len() + 1).is_multiple_of(RESULTS_PER_TURN) {
@@ -449,24 +503,25 @@ async fn read(
         }
 
         // Only the empty batches can lead a client to the records behind them.
-        let end_of_empty_batches = end.filter(|_| !has_records);
-        if end_of_empty_batches.is_some_and(|end| end < result.committed_end) {
+        if !has_records && end.is_some_and(|end| end < result.committed_end) {
             batches.append(&mut withheld);
         }
-        found.insert(result.partition, Found { result, batches, end_of_empty_batches });
+        found.insert(result.partition, Found { result, batches, end, has_records });
     }
     found
 }
 
-/// False for the requests of kafka-go. An empty batch makes it read the partition again, and two make it panic.
-///
-/// kafka-go sends no name, but always version 10 without a session. The other clients that do so need no empty batches either.
-fn takes_empty_batches(broker: &Broker, request: &FetchRequest) -> bool {
-    broker.version() != 10 || request.session_epoch != -1
+/// kafka-go sends no name, but always version 10 without a session. The answers for it suit the other clients that do so.
+fn may_be_kafka_go(broker: &Broker, request: &FetchRequest) -> bool {
+    broker.version() == 10 && request.session_epoch == -1
 }
 
 /// Sets error and bounds. Java's consumer fails on any code that is not named here.
-fn fill(answer: &mut FetchResponsePartition, result: &FetchedPartition, version: i16) {
+fn fill(
+    answer: &mut FetchResponsePartition,
+    result: &FetchedPartition,
+    retries_storage_error: bool,
+) {
     answer.error_code = match result.error {
         // The bounds are unknown, and stay -1.
         Some(ErrorCode::Overloaded) => return,
@@ -475,7 +530,7 @@ fn fill(answer: &mut FetchResponsePartition, result: &FetchedPartition, version:
         Some(ErrorCode::UnknownPartition) => KafkaError::UNKNOWN_TOPIC_OR_PARTITION,
         Some(ErrorCode::AccessDenied) => KafkaError::TOPIC_AUTHORIZATION_FAILED,
         Some(ErrorCode::RangeCorrupt) => KafkaError::CORRUPT_MESSAGE,
-        Some(ErrorCode::StorageUnavailable) if version >= STORAGE_ERROR_FROM => {
+        Some(ErrorCode::StorageUnavailable) if retries_storage_error => {
             KafkaError::KAFKA_STORAGE_ERROR
         }
         Some(_) => KafkaError::NOT_LEADER_OR_FOLLOWER,

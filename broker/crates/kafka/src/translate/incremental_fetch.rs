@@ -3,6 +3,7 @@
 //! 1. The request's positions go into the session.
 //! 2. The partitions at their end are watched. If no other one is left, the request waits for a change.
 //! 3. The remaining and the changed partitions are read as in a full fetch, with the same checks of rights and epochs.
+//! 4. If their records have yet to come from the bucket, the request goes on as a long poll of all partitions.
 //!
 //! An unknown or deleted topic ends the session. The client then sends a full fetch, which has a place for that error.
 
@@ -99,18 +100,38 @@ async fn fetch_changes(
     }
     report_returned();
 
-    let count_max = (broker.room_bytes() / ANSWER_BYTES).max(PARTITIONS_MIN);
-    let may_wait = is_long_poll && session.borrow().due_count() <= count_max;
-    let plan = Plan::of_session(broker, &session.borrow().first_due(count_max))?;
-    let wait_ms = if may_wait { remaining_ms(broker, deadline) } else { 0 };
-    let mut response = answer(broker, request, &plan, wait_ms).await;
-    drop_unchanged(session, &mut response);
+    let mut response = read_due(broker, session, request, is_long_poll.then_some(deadline)).await?;
+
+    // A watch does not see the end of a load, and a fetch does not see the watched partitions. A long poll of all sees both.
+    let awaits_load = response.responses.is_empty() && session.borrow().has_unfinished();
+    if awaits_load && !is_long_poll && remaining_ms(broker, deadline) > 0 {
+        session.borrow().make_all_due();
+        response = read_due(broker, session, request, Some(deadline)).await?;
+    }
 
     // The client asks again at once, and that request would not wait either.
     if response.responses.is_empty() && (!is_watching || session.borrow().has_unfinished()) {
         let pause_ms = remaining_ms(broker, deadline).min(RETRY_AFTER_MS);
         broker.sleep(Nanos::from_millis(pause_ms.into())).await;
     }
+    Some(response)
+}
+
+/// Reads the due partitions, with a deadline as a long poll. Returns those that the client needs, or `None` if the session must end.
+async fn read_due(
+    broker: &Broker,
+    session: &FetchSession,
+    request: &FetchRequest,
+    deadline: Option<Monotonic>,
+) -> Option<FetchResponse> {
+    let count_max = (broker.room_bytes() / ANSWER_BYTES).max(PARTITIONS_MIN);
+    let plan = Plan::of_session(broker, &session.borrow().first_due(count_max))?;
+
+    // A long poll of some partitions would delay the others.
+    let deadline = deadline.filter(|_| session.borrow().due_count() <= count_max);
+    let wait_ms = deadline.map_or(0, |deadline| remaining_ms(broker, deadline));
+    let mut response = answer(broker, request, &plan, wait_ms).await;
+    drop_unchanged(session, &mut response);
     Some(response)
 }
 

@@ -16,6 +16,7 @@ mod describe_configs;
 mod elections;
 mod fetch;
 mod fetch_answer;
+mod fetch_rounds;
 mod group_lists;
 mod group_offsets;
 mod incremental_fetch;

@@ -258,7 +258,7 @@ impl Scan {
     pub fn on_read(&mut self, cx: &mut ReadContext<'_, '_>, answer: Read, pieces: Vec<Piece>) {
         self.state = ScanState::Ready;
         match answer {
-            Read::Ready { .. } | Read::Busy => {}
+            Read::Ready { .. } | Read::Loading(_) | Read::Busy => {}
             Read::Waiting(read) => self.state = ScanState::Reading(read),
             Read::MarkedLost { to, .. } => self.next = to,
             // Only a lane with one copy skips corrupt records. A replica repairs them, and its scan must see them.

@@ -10,17 +10,16 @@ use std::ops::Range;
 
 use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::io::memory::Piece;
-use corelog_protocol::ids::{Offset, PartitionId};
 
 use super::cursor::{FilePart, READ_BYTES_MAX};
 use super::page_cache::{PageCache, blocks_of};
 use super::partition::{PartitionSelection, Question};
 use super::place::{ReadableSegment, points_in_memory};
-use super::plan::{Plan, Want};
-use super::sieve::{Batches, Halt, Sieve};
+use super::plan::{Limits, Plan, Stop, Want};
+use super::sieve::{Batches, Halt, Output, Sieve};
 use super::{PIECE_BYTES, ReadContext, Reads, Target, first_piece, hand_out};
 use crate::format::pages::Points;
-use crate::step::{LogEvent, Purpose, Read, ReadId};
+use crate::step::{LoadId, LogEvent, Purpose, Read, ReadId};
 use crate::store::segment::SealedSegment;
 
 /// Disk orders that the gathers of a log share. Each may have one. The driver runs 64 at once, and commits must not wait.
@@ -35,7 +34,7 @@ pub struct Gather {
     receiver: Receiver,
     /// Sorted by partition, each partition once.
     wants: Vec<Want>,
-    bytes_max: u32,
+    limits: Limits,
     /// Bytes of the index pages that it had to load.
     page_bytes: u64,
     stage: Stage,
@@ -50,11 +49,17 @@ pub struct Gather {
 pub enum Receiver {
     /// The reader of one partition gets [`LogEvent::ReadDone`].
     Reader,
-    /// The batches wait on the shelf for a fetch that has asked for them.
-    Fetch,
-    /// Read-ahead: the batches wait on the shelf for a fetch that has not arrived yet.
-    NextFetch,
+    /// The batches go to the shelf.
+    Load(LoadId),
     Canceled,
+}
+
+/// The result of a gather, for its load.
+pub struct Gathered {
+    pub found: Vec<Batches>,
+    pub output: Output,
+    pub stop: Stop,
+    pub order_count: usize,
 }
 
 #[derive(Debug)]
@@ -65,7 +70,7 @@ enum Stage {
         /// One for each disk order.
         reads: VecDeque<PageRead>,
     },
-    Sieving(Box<Sieve>),
+    Sieving(Box<Sieve>, Stop),
 }
 
 #[derive(Debug)]
@@ -97,7 +102,7 @@ impl Gather {
 
     /// The memory that the gather may come to hold, unless a single batch is larger.
     pub fn reserved_bytes(&self) -> usize {
-        (u64::from(self.bytes_max) + self.window_bytes() + self.page_bytes) as usize
+        (u64::from(self.limits.bytes_max) + self.window_bytes() + self.page_bytes) as usize
     }
 
     pub fn page_bytes(&self) -> usize {
@@ -105,14 +110,11 @@ impl Gather {
     }
 
     fn window_bytes(&self) -> u64 {
-        u64::from(self.bytes_max).clamp(WINDOW_BYTES_MIN, READ_BYTES_MAX)
+        u64::from(self.limits.bytes_max).clamp(WINDOW_BYTES_MIN, READ_BYTES_MAX)
     }
 
-    /// True if the gather may bring this offset to the shelf.
-    pub fn is_for_shelf(&self, partition: PartitionId, offset: Offset) -> bool {
-        let at = self.wants.binary_search_by_key(&partition, |want| want.partition);
-        matches!(self.receiver, Receiver::Fetch | Receiver::NextFetch)
-            && at.is_ok_and(|at| self.wants[at].asked == offset)
+    pub fn is_of_load(&self) -> bool {
+        matches!(self.receiver, Receiver::Load(_))
     }
 
     pub fn cancel_if(&mut self, read: ReadId) {
@@ -182,14 +184,22 @@ impl Gather {
             }
         };
         let points: Vec<_> = self.wants.iter().zip(pages).map(points_of).collect();
-        let plan = Plan::new(&self.wants, &points, self.bytes_max, end_position);
+        let plan = Plan::new(&self.wants, &points, self.limits, end_position);
 
         for page in pages.iter().flatten() {
             cx.io.memory.release(page.slot);
         }
         self.unordered = plan.blocks();
-        let sieve = Sieve::new(cx.common.config.lane, nonce, &self.wants, plan, self.bytes_max);
-        self.stage = Stage::Sieving(Box::new(sieve));
+
+        // The plan only estimates. A load keeps the surplus, since its blocks would otherwise be read again.
+        let mut bytes_max = self.limits.bytes_max;
+        if self.is_of_load() {
+            bytes_max += bytes_max / 2;
+            self.wants.iter_mut().for_each(|want| want.bytes_max = bytes_max);
+        }
+        let stop = plan.stop;
+        let sieve = Sieve::new(cx.common.config.lane, nonce, &self.wants, plan, bytes_max);
+        self.stage = Stage::Sieving(Box::new(sieve), stop);
     }
 
     /// Uses the completed orders, as far as no earlier one is in flight.
@@ -207,7 +217,7 @@ impl Gather {
                         self.take_pages(cx, cache, read.wants);
                     }
                 }
-                Stage::Sieving(sieve) => {
+                Stage::Sieving(sieve, _) => {
                     if !is_usable || sieve.feed(cx.io.memory, order.part) != Halt::NeedsNextPart {
                         self.stop_reading();
                     }
@@ -226,7 +236,7 @@ impl Gather {
             let position = blocks.start;
             let end = match self.stage {
                 Stage::Loading { .. } => blocks.end,
-                Stage::Sieving(_) => blocks.end.min(position + PIECE_BYTES),
+                Stage::Sieving(..) => blocks.end.min(position + PIECE_BYTES),
             };
             if end < blocks.end {
                 self.unordered.push_front(end..blocks.end);
@@ -248,25 +258,23 @@ impl Gather {
 }
 
 impl Reads {
-    /// Starts a gather that [`Self::admit`] has allowed.
+    /// Starts a gather for wants that are sorted by partition.
     pub(super) fn start_gather(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
         id: ReadId,
         segment: ReadableSegment,
-        mut wants: Vec<Want>,
-        bytes_max: u32,
+        wants: Vec<Want>,
+        limits: Limits,
         receiver: Receiver,
     ) {
-        wants.sort_by_key(|want| want.partition);
-        wants.dedup_by_key(|want| want.partition);
         let count = wants.len();
         let mut gather = Gather {
             id,
             segment,
             receiver,
             wants,
-            bytes_max,
+            limits,
             page_bytes: 0,
             stage: Stage::Loading { pages: vec![None; count], reads: VecDeque::new() },
             unordered: VecDeque::new(),
@@ -300,7 +308,11 @@ impl Reads {
         };
 
         gather.take_completed(cx, &mut self.pages);
+        let is_of_load = gather.is_of_load();
         self.advance_gather(cx, gather);
+        if is_of_load {
+            self.run_loads(cx);
+        }
     }
 
     fn advance_gather(&mut self, cx: &mut ReadContext<'_, '_>, mut gather: Gather) {
@@ -317,7 +329,7 @@ impl Reads {
             return self.gathers.push(gather);
         }
 
-        let Stage::Sieving(sieve) = gather.stage else {
+        let Stage::Sieving(sieve, stop) = gather.stage else {
             unreachable!("the plan follows the last page")
         };
         let (found, output) = sieve.finish();
@@ -327,15 +339,9 @@ impl Reads {
                 self.answer_reader(cx, gather.id, gather.segment, &gather.wants[0], &found)
             }
             Receiver::Canceled => {}
-            Receiver::Fetch | Receiver::NextFetch => {
-                let is_asked_for = gather.receiver == Receiver::Fetch;
-                return self.shelf.put(
-                    cx.io.now.monotonic,
-                    gather.segment.sequence,
-                    found,
-                    output,
-                    is_asked_for,
-                );
+            Receiver::Load(load) => {
+                let gathered = Gathered { found, output, stop, order_count: gather.first_order };
+                return self.on_gathered(cx, load, gathered);
             }
         }
         output.release(cx.io.memory);

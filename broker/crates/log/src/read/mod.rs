@@ -5,19 +5,21 @@
 //! A read from the disk stays in one segment, and takes one of two ways:
 //!
 //! - A [`gather`] reads batches of partitions, and only the blocks that the index names. It gets the points from the
-//!   [`page_cache`], makes a [`plan`], and passes the blocks through a [`sieve`]. For fetches, [`ahead`] starts gathers of
+//!   [`page_cache`], makes a [`plan`], and passes the blocks through a [`sieve`]. For fetches, a [`load`] makes gathers of
 //!   many partitions, whose batches wait on the [`shelf`].
 //! - A *walk* ([`job`]) moves a [`cursor`] over all entries from some point on. It serves followers, repairs, the scrub
 //!   and searches by time. It also takes over wherever a gather finds no batch, and only a walk reports damage.
 
-mod ahead;
 mod bucket;
 mod cached;
+mod cold;
 mod cursor;
 mod entries;
 mod gather;
 mod job;
 mod large;
+mod load;
+mod loads;
 mod page_cache;
 mod partition;
 mod place;
@@ -29,8 +31,8 @@ mod timestamps;
 
 use std::ops::RangeInclusive;
 
-pub use ahead::{ColdFetch, ColdPartition, Prefetch, is_cold};
 pub use bucket::{BucketReads, ReadFailure};
+pub use cold::{ColdFetch, ColdPartition, is_only_on_disk};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::BLOCK_BYTES;
@@ -39,9 +41,11 @@ use corelog_protocol::ids::{Lsn, Offset};
 use cursor::{FilePart, SegmentCursor};
 use entries::{EntrySelection, Scope};
 use gather::{Gather, Receiver};
+use load::Load;
 use page_cache::PageCache;
 use partition::PartitionSelection;
 use place::{ReadableSegment, locate_time, locate_want, segment_with};
+use plan::Limits;
 use shelf::Shelf;
 pub use timestamps::TimestampFilter;
 
@@ -130,6 +134,8 @@ pub struct Reads {
     /// Sequences of segments that are replaced as soon as their last read is done.
     held_back: Option<RangeInclusive<u64>>,
     pages: PageCache,
+    /// In the order of their turns.
+    loads: Vec<Load>,
     shelf: Shelf,
 }
 
@@ -139,8 +145,17 @@ impl Reads {
             || self.gathers.iter().any(|gather| gather.sequence() == sequence)
     }
 
+    /// Number of reads in flight. Loads have limits of their own, so consumers never keep a follower or the cleaner waiting.
     fn count(&self) -> usize {
-        self.jobs.len() + self.gathers.len()
+        self.jobs.len() + self.gathers.iter().filter(|gather| !gather.is_of_load()).count()
+    }
+
+    pub fn shelf(&self) -> &Shelf {
+        &self.shelf
+    }
+
+    pub fn shelf_mut(&mut self) -> &mut Shelf {
+        &mut self.shelf
     }
 
     /// Returns the id for a new read of this segment. `None` if that read must wait until other reads end.
@@ -150,30 +165,43 @@ impl Reads {
             self.jobs.iter().filter(|job| job.needs_index).map(|job| job.part.bytes as usize);
         let page_bytes: usize = self.gathers.iter().map(Gather::page_bytes).chain(of_walks).sum();
         let is_full = self.count() >= reads_max(config) || page_bytes > config.read_bytes_max;
-        let is_held_back =
-            self.held_back.as_ref().is_some_and(|sequences| sequences.contains(&segment.sequence));
-        if is_full || is_held_back && cx.common.failure.is_none() {
+        if is_full || self.is_held_back(cx, segment) {
             self.has_refused = true;
             return None;
         }
-
-        self.issued += 1;
-        cx.common.counters.reads_cold += 1;
-        Some(ReadId(self.issued))
+        Some(self.issue_id(cx))
     }
 
-    /// Tells the refused readers, and the fetches that wait for the shelf, to try again.
+    fn is_held_back(&self, cx: &ReadContext<'_, '_>, segment: ReadableSegment) -> bool {
+        self.held_back.as_ref().is_some_and(|sequences| sequences.contains(&segment.sequence))
+            && cx.common.failure.is_none()
+    }
+
+    fn issue_id(&mut self, cx: &mut ReadContext<'_, '_>) -> ReadId {
+        self.issued += 1;
+        cx.common.counters.reads_cold += 1;
+        ReadId(self.issued)
+    }
+
+    /// Tells the refused readers to try again.
     fn announce_room(&mut self, common: &mut Common) {
         if std::mem::take(&mut self.has_refused) {
             common.events.push_back(LogEvent::ReadRoom);
         }
     }
 
-    /// Drops the prefetched batches and the index pages whose lifetime is over at `now`.
+    /// Drops the fetched batches and the index pages whose lifetime is over at `now`.
     #[inline]
     pub fn expire(&mut self, memory: &mut dyn Memory, now: Monotonic) {
         self.shelf.expire(memory, now);
-        self.pages.expire(memory, now);
+        // A slow consumer needs the pages again when it comes back for its batches.
+        self.pages.expire(memory, now, |sequence| self.shelf.has_unread_of(sequence));
+    }
+
+    /// Drops all batches and index pages, since the log stops.
+    pub fn clear(&mut self, memory: &mut dyn Memory) {
+        self.shelf.forget_segments(memory, 0..=u64::MAX);
+        self.expire(memory, Monotonic::NEVER);
     }
 
     /// Refuses new reads of these segments as busy, or of none any more.
@@ -186,7 +214,7 @@ impl Reads {
 
     /// Forgets all that was read from this segment: it has left the log, or a repair may have moved its entries.
     pub fn forget_places(&mut self, memory: &mut dyn Memory, sequence: u64) {
-        self.shelf.forget_segment(memory, sequence);
+        self.shelf.forget_segments(memory, sequence..=sequence);
         self.pages.remove_pages(memory, sequence, 0..usize::MAX);
         self.lane_read_ends.retain(|end| end.sequence != sequence);
     }
@@ -253,11 +281,18 @@ impl Reads {
             return Read::Failed;
         }
 
-        let bytes_max = bytes_max.min(PIECE_BYTES as u32);
+        let bytes_max = bytes_max.clamp(1, PIECE_BYTES as u32);
         match locate_want(cx, partition, offset, bytes_max) {
             Ok((segment, want)) => {
                 let Some(id) = self.admit(cx, segment) else { return Read::Busy };
-                self.start_gather(cx, id, segment, vec![want], bytes_max, Receiver::Reader);
+                self.start_gather(
+                    cx,
+                    id,
+                    segment,
+                    vec![want],
+                    Limits::of(bytes_max),
+                    Receiver::Reader,
+                );
                 Read::Waiting(id)
             }
             Err(lost) => {

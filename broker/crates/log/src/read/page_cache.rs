@@ -98,13 +98,25 @@ impl PageCache {
         true
     }
 
+    /// `is_needed` says by a segment's sequence whether its pages stay for another lifetime.
     #[inline]
-    pub fn expire(&mut self, memory: &mut dyn Memory, now: Monotonic) {
+    pub fn expire(
+        &mut self,
+        memory: &mut dyn Memory,
+        now: Monotonic,
+        is_needed: impl Fn(u64) -> bool,
+    ) {
         while self.slot_bytes > 0
             && let Some(&(expires, key)) = self.by_expiry.first()
             && expires <= now
         {
-            self.remove(memory, key);
+            if let Some(extent) = self.extents.get_mut(&key).filter(|_| is_needed(key.sequence)) {
+                extent.expires = now + LIFETIME;
+                self.by_expiry.pop_first();
+                self.by_expiry.insert((extent.expires, key));
+            } else {
+                self.remove(memory, key);
+            }
         }
     }
 

@@ -46,6 +46,7 @@ struct Stored {
     segment: ReadableSegment,
     offsets: Range<u64>,
     bytes: u64,
+    point_count: u32,
 }
 
 /// Finds the segment with the batch that a reader at the offset `asked` gets next.
@@ -62,7 +63,7 @@ pub fn locate_want(
     let compacted_end = Offset(cx.tail.upkeep.compacted_end(partition.id));
     let start =
         skip_compacted(cx.segments, partition, asked, compacted_end.min(partition.committed_end));
-    let Stored { segment, offsets, bytes } =
+    let Stored { segment, offsets, bytes, point_count } =
         locate(cx.segments, partition, start).map_err(|end| start..end)?;
 
     let want = Want {
@@ -72,6 +73,7 @@ pub fn locate_want(
         compacted_end,
         bytes_max,
         part_bytes: bytes,
+        point_count,
         offset_bytes: bytes.div_ceil(offsets.end.saturating_sub(offsets.start).max(1)),
     };
     Ok((segment, want))
@@ -116,7 +118,12 @@ fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<
     {
         if part.first_offset <= offset.0 {
             let offsets = part.first_offset..part.next_offset.max(partition.committed_end.0);
-            return Ok(Stored { segment: active.into(), offsets, bytes: part.bytes });
+            return Ok(Stored {
+                segment: active.into(),
+                offsets,
+                bytes: part.bytes,
+                point_count: part.points,
+            });
         }
         lost_to = lost_to.min(Offset(part.first_offset));
     }
@@ -142,6 +149,7 @@ fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<
         segment: (&segments.sealed()[at]).into(),
         offsets: part.first..part.next,
         bytes: part.bytes,
+        point_count: segments.sealed()[at].point_count_of(partition.id),
     })
 }
 

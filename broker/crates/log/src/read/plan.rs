@@ -7,7 +7,8 @@
 //! blocks    ─────────       ─────────────────       ─────────
 //! ```
 //! Points are taken in the order of the file. So the partitions of a reader advance together, and its next read does not
-//! need the same blocks again.
+//! need the same blocks again. If their batches are small, a partition that is full therefore raises a *barrier*: the other
+//! partitions near it wait too.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -21,6 +22,8 @@ use crate::format::pages::Points;
 
 /// A plan takes no further point once it has this many bytes of the file. That bounds the time of one read.
 const FILE_BYTES_MAX: u64 = 16 << 20;
+/// Partitions that are further ahead of a full one do not wait for it. So one that is far behind holds up no others.
+pub const TOGETHER_BYTES: u64 = 32 << 20;
 
 /// The batches that a read wants of one partition, in one segment.
 #[derive(Clone, Debug)]
@@ -35,6 +38,29 @@ pub struct Want {
     /// Stored bytes of the partition in the segment, and their average per offset.
     pub part_bytes: u64,
     pub offset_bytes: u64,
+    /// Index points of the partition in the segment.
+    pub point_count: u32,
+}
+
+/// The limits of a whole plan.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Wanted bytes, by the plan's estimate.
+    pub bytes_max: u32,
+    /// Whether a full partition raises a barrier.
+    pub keeps_together: bool,
+    /// Position of a barrier from an earlier segment, or 0.
+    pub barrier: u64,
+}
+
+/// Why a plan takes no further point.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Stop {
+    /// It has reached its own limits.
+    #[default]
+    Full,
+    /// Each partition has ended, is full, or waits at a barrier. `barrier` is the position of the last one, or 0.
+    Exhausted { barrier: u64 },
 }
 
 /// Consecutive entries of the file, among which are wanted ones.
@@ -50,11 +76,12 @@ pub struct Run {
 pub struct Plan {
     /// In the order of the file, without overlaps.
     pub runs: VecDeque<Run>,
-    /// For each want: the runs have all its batches below this offset. `None`: the plan was full before its turn.
+    /// For each want: the runs have all its batches below this offset. `None`: its turn has not come.
     pub ends: Vec<Option<Offset>>,
     /// Estimate of the wanted bytes in the runs: of each want, and of all.
     pub bytes_by_want: Vec<u64>,
     pub wanted_bytes: u64,
+    pub stop: Stop,
 }
 
 /// The next point of a want.
@@ -63,6 +90,13 @@ struct Next {
     position: u32,
     want: usize,
     point: usize,
+}
+
+impl Limits {
+    /// For the read of a single partition.
+    pub fn of(bytes_max: u32) -> Self {
+        Self { bytes_max, keeps_together: false, barrier: 0 }
+    }
 }
 
 impl Want {
@@ -74,8 +108,9 @@ impl Want {
 }
 
 impl Plan {
-    /// Plans about `bytes_max` wanted bytes. `points` has a page for each want. The file is readable below `file_end`.
-    pub fn new(wants: &[Want], points: &[Points<'_>], bytes_max: u32, file_end: u64) -> Self {
+    /// `points` has a page for each want. The file is readable below `file_end`.
+    pub fn new(wants: &[Want], points: &[Points<'_>], limits: Limits, file_end: u64) -> Self {
+        let Limits { bytes_max, keeps_together, mut barrier } = limits;
         let mut plan = Self { bytes_by_want: vec![0; wants.len()], ..Self::default() };
         let mut queue = BinaryHeap::with_capacity(wants.len());
         for (at, (want, points)) in wants.iter().zip(points).enumerate() {
@@ -90,6 +125,9 @@ impl Plan {
 
         let mut file_bytes = 0;
         while let Some(Reverse(next)) = queue.pop() {
+            if u64::from(next.position) < barrier {
+                continue;
+            }
             let want = &wants[next.want];
             let Some(point) = points[next.want].get(next.point) else { continue };
             let following = points[next.want].get(next.point + 1);
@@ -115,10 +153,14 @@ impl Plan {
             if plan.wanted_bytes > 0 && plan.wanted_bytes + bytes > bytes_max.into()
                 || file_bytes >= FILE_BYTES_MAX
             {
-                break;
+                return Self { stop: Stop::Full, ..plan };
             }
             let planned_bytes = &mut plan.bytes_by_want[next.want];
-            if *planned_bytes > 0 && *planned_bytes + bytes > want.bytes_max.into() {
+            let overflows = *planned_bytes > 0 && *planned_bytes + bytes > want.bytes_max.into();
+            if overflows || want.bytes_max == 0 {
+                if keeps_together {
+                    barrier = start + TOGETHER_BYTES;
+                }
                 continue;
             }
 
@@ -136,7 +178,7 @@ impl Plan {
                 queue.push(Reverse(Next { position, point: next.point + 1, ..next }));
             }
         }
-        plan
+        Self { stop: Stop::Exhausted { barrier }, ..plan }
     }
 
     /// Adds a run, or joins it to the previous one. Returns the bytes of the further blocks that it needs.

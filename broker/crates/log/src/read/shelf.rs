@@ -1,239 +1,427 @@
-//! The *shelf* keeps the batches that gathers have read for fetches, for a moment. So a fetch need not wait for its cold
-//! partitions: the next one finds their batches here. The shelf has only committed entries with verified checksums.
+//! The *shelf* keeps the batches that loads have read from the disk, until their consumers fetch them. It has only
+//! committed entries with verified checksums.
+//!
+//! The batches of one gather are a *lot*, and share their memory. A lot has an *item* for each of its partitions.
+//! It is *unread* until all its items were fetched, and so long it leaves only if the shard needs the memory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use super::hand_out;
 use super::sieve::{Batches, Output};
+use super::{ColdPartition, hand_out};
 
-/// Time after which a load is dropped, whether it was fetched or not.
-const LIFETIME: Nanos = Nanos::from_secs(1);
-/// Loads at which the shelf is full, however small they are. Each lookup goes through all of them.
-const LOADS_MAX: usize = 64;
+/// A fetched lot stays for this long, since other consumers may be close behind.
+const FETCHED_LIFETIME: Nanos = Nanos::from_secs(1);
+/// Heap bytes of an item, with its keys and a few pieces.
+const ITEM_BYTES: usize = 256;
+/// Fetches of one offset in a row after which the consumer counts as stuck in that partition.
+const STUCK_AFTER_FETCHES: u32 = 16;
+/// A forgotten miss only costs its fetch another load.
+const MISSES_MAX: usize = 4_096;
+/// A forgotten end only delays a read-ahead by one fetch.
+const FETCHED_ENDS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub struct Shelf {
-    /// Oldest first.
-    loads: Vec<Load>,
-    /// Partitions for which a fetch has asked in vain. The next fetch waits for them. Otherwise a slow consumer with one
-    /// busy partition would never get its cold ones.
-    overdue: BTreeSet<PartitionId>,
+    /// No item has all offsets of another one. So a partition's items are sorted by their starts too.
+    items: BTreeMap<Key, Item>,
+    lots: Lots,
+    /// The offsets that a fetch must read by itself: a load has not found their batch, or it was dropped unread.
+    misses: BTreeSet<(PartitionId, Offset)>,
+    /// One key of each fetched lot that has left. By these the shelf knows a slow consumer that comes back.
+    fetched_ends: BTreeSet<Key>,
 }
 
-/// The result of one gather.
-#[derive(Debug)]
-struct Load {
-    sequence: u64,
-    /// Sorted by partition.
-    items: Vec<Item>,
-    /// The partition of each item. A fetch searches the loads for each of its partitions, and the items are too large
-    /// to stay in the processor's cache.
-    partitions: Vec<PartitionId>,
-    output: Output,
-    /// Number of items with batches that no fetch has taken.
-    unserved_count: usize,
-    /// A fetch has asked for these batches. False for read-ahead.
-    is_asked_for: bool,
-    expires: Monotonic,
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Key {
+    partition: PartitionId,
+    /// Offset behind the item's last batch.
+    end: Offset,
 }
 
+/// All batches of a partition from `start` up to the end in its key.
 #[derive(Debug)]
 struct Item {
-    batches: Batches,
-    /// Bytes up to the end of the last batch that a fetch has taken.
-    served_bytes: u32,
+    lot: LotNumber,
+    start: Offset,
+    pieces: Vec<Piece>,
+    bytes: u32,
+    is_fetched: bool,
+    /// Where the latest read of a part of the item has ended. The next one need not decode the headers before it.
+    bookmark: Bookmark,
+    /// The latest read that has begun in this item.
+    served: Option<Served>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Bookmark {
+    offset: Offset,
+    /// Bytes of the item in front of the batch with that offset.
+    position: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Served {
+    from: Offset,
+    end: Offset,
+    /// Number of reads in a row from that offset.
+    count: u32,
+}
+
+/// Grows with each gather.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+struct LotNumber(u64);
+
+#[derive(Debug, Default)]
+struct Lots {
+    unread: BTreeMap<LotNumber, Lot>,
+    fetched: BTreeMap<LotNumber, Lot>,
+    unread_bytes: usize,
+    fetched_bytes: usize,
+    latest: LotNumber,
+}
+
+#[derive(Debug)]
+struct Lot {
+    sequence: u64,
+    /// The items that it has brought. A later lot may have replaced some.
+    keys: Vec<Key>,
+    output: Output,
+    unread_count: usize,
+    /// When it became unread or fetched.
+    since: Monotonic,
 }
 
 /// The batches that the shelf has of a partition, from some offset on and without a hole.
+#[derive(Clone, Copy, Debug)]
 pub struct Stock {
     pub end: Offset,
-    pub unserved_bytes: u32,
-    /// The index has not led to the batch at `end`.
-    pub needs_cursor: bool,
+    /// An estimate, if the offset lies within an item.
+    pub bytes: usize,
 }
 
-impl Load {
-    fn index_of(&self, partition: PartitionId) -> Option<usize> {
-        self.partitions.binary_search(&partition).ok()
-    }
+/// The keys of a partition's items that end at this offset or later.
+fn ending_from(partition: PartitionId, end: Offset) -> RangeInclusive<Key> {
+    Key { partition, end }..=Key { partition, end: Offset(u64::MAX) }
+}
 
-    /// Index of the item that has the batch with this offset, or says that the gather has not found it.
-    fn find(&self, partition: PartitionId, offset: Offset) -> Option<usize> {
-        let at = self.index_of(partition)?;
-        let batches = &self.items[at].batches;
-        (batches.want.asked == offset || (batches.want.asked..batches.end()).contains(&offset))
-            .then_some(at)
-    }
+fn ending_after(partition: PartitionId, offset: Offset) -> RangeInclusive<Key> {
+    ending_from(partition, Offset(offset.0.saturating_add(1)))
 }
 
 impl Shelf {
     pub fn memory_bytes(&self) -> usize {
-        self.loads.iter().map(|load| load.output.slot_bytes()).sum()
+        self.lots.unread_bytes + self.lots.fetched_bytes
     }
 
-    pub fn put(
-        &mut self,
-        now: Monotonic,
-        sequence: u64,
-        found: Vec<Batches>,
-        output: Output,
-        is_asked_for: bool,
-    ) {
-        let unserved_count = found.iter().filter(|batches| batches.bytes > 0).count();
-        let partitions = found.iter().map(|batches| batches.want.partition).collect();
-        let items = found.into_iter().map(|batches| Item { batches, served_bytes: 0 }).collect();
-        self.loads.push(Load {
-            sequence,
-            items,
-            partitions,
-            output,
-            unserved_count,
-            is_asked_for,
-            expires: now + LIFETIME,
-        });
+    pub fn unread_bytes(&self) -> usize {
+        self.lots.unread_bytes
     }
 
-    pub fn stock(&self, partition: PartitionId, offset: Offset) -> Stock {
-        let mut stock = Stock { end: offset, unserved_bytes: 0, needs_cursor: false };
-        while let Some(item) =
-            self.loads.iter().find_map(|load| load.items.get(load.find(partition, stock.end)?))
-        {
-            if item.batches.bytes == 0 {
-                stock.needs_cursor = true;
-                break;
+    /// The time since which the oldest unread lot waits.
+    pub fn unread_since(&self) -> Option<Monotonic> {
+        self.lots.unread.first_key_value().map(|(_, lot)| lot.since)
+    }
+
+    pub fn has_unread_of(&self, sequence: u64) -> bool {
+        self.lots.unread.values().any(|lot| lot.sequence == sequence)
+    }
+
+    /// Takes the result of a gather.
+    pub fn put(&mut self, now: Monotonic, sequence: u64, found: Vec<Batches>, output: Output) {
+        self.lots.latest.0 += 1;
+        let lot = self.lots.latest;
+
+        let mut keys = Vec::with_capacity(found.len());
+        for batches in found {
+            let key = Key { partition: batches.want.partition, end: batches.end() };
+            let start = batches.want.asked;
+            if batches.bytes == 0 {
+                self.add_miss(key.partition, start);
+            } else if self.make_place(now, key, start) {
+                let Batches { pieces, bytes, .. } = batches;
+                let bookmark = Bookmark { offset: start, position: 0 };
+                let item =
+                    Item { lot, start, pieces, bytes, is_fetched: false, bookmark, served: None };
+                self.items.insert(key, item);
+                keys.push(key);
             }
-            stock.end = item.batches.end();
-            stock.unserved_bytes += item.batches.bytes - item.served_bytes;
         }
-        stock
+        self.lots.insert(lot, Lot { sequence, unread_count: keys.len(), keys, output, since: now });
     }
 
-    /// True if a fetch at this offset continues a recent one.
-    pub fn is_continued_at(&self, partition: PartitionId, offset: Offset) -> bool {
-        let mut items =
-            self.loads.iter().filter_map(|load| load.items.get(load.index_of(partition)?));
-        items.any(|item| {
-            item.served_bytes > 0
-                && item.batches.want.asked < offset
-                && offset <= item.batches.end()
-        })
+    /// Removes the items that a new one covers. Returns false if an item covers the new one.
+    fn make_place(&mut self, now: Monotonic, key: Key, start: Offset) -> bool {
+        let later = self.items.range(ending_from(key.partition, key.end)).next();
+        if later.is_some_and(|(_, later)| later.start <= start) {
+            return false;
+        }
+
+        let within = Key { end: start, ..key }..=key;
+        for (_, mut covered) in self.items.extract_if(within, |_, item| item.start >= start) {
+            self.lots.set_fetched(now, &mut covered, true);
+        }
+        true
     }
 
-    /// Hands out the entries from the one with offset `next` on: up to `bytes_max`, or one entry. Returns their bytes.
-    /// They stay on the shelf, since the fetch may drop them and ask again.
+    /// Hands out the entries from the one with this offset on: up to `bytes_max`, or one entry. Returns their bytes.
+    /// They count as fetched only with [`Self::on_fetched`], since the fetch may have no room for them.
     pub fn serve(
         &mut self,
         memory: &mut dyn Memory,
         partition: PartitionId,
-        mut next: Offset,
+        from: Offset,
         bytes_max: u32,
         pieces: &mut Vec<Piece>,
     ) -> u32 {
-        let mut bytes = 0;
-        while let Some((at, load)) =
-            self.loads.iter_mut().find_map(|load| Some((load.find(partition, next)?, load)))
-        {
-            self.overdue.remove(&partition);
-            let Item { batches, served_bytes } = &mut load.items[at];
-
-            // Mostly a fetch takes all batches. Then their headers, which have left the processor's cache, are not read.
-            if next == batches.want.asked && batches.bytes > 0 && bytes + batches.bytes <= bytes_max
-            {
-                batches.pieces.iter().for_each(|piece| hand_out(memory, *piece, pieces));
-                load.unserved_count -= usize::from(*served_bytes < batches.bytes);
-                *served_bytes = batches.bytes;
-                bytes += batches.bytes;
-                next = batches.end();
-                continue;
+        let mut serving = Serving { next: from, bytes: 0, bytes_max, pieces };
+        let mut first = None;
+        for (key, item) in self.items.range_mut(ending_after(partition, from)) {
+            if item.start > serving.next {
+                break;
             }
-
-            let mut passed_bytes = 0;
-            for piece in &batches.pieces {
-                // `run` moves past the earlier entries, and then grows over the wanted ones.
-                let mut run = Piece { len: 0, ..*piece };
-                let mut rest = memory.piece(*piece);
-                while let Ok(header) = EntryHeader::decode(rest) {
-                    let len = header.entry_bytes() as u32;
-                    if header.next_offset() <= next {
-                        run.start += len;
-                    } else if bytes > 0 && bytes + len > bytes_max {
-                        break;
-                    } else {
-                        run.len += len;
-                        bytes += len;
-                        next = header.next_offset();
-                    }
-                    passed_bytes += len;
-                    rest = rest.get(len as usize..).unwrap_or_default();
-                }
-
-                let is_full = !rest.is_empty();
-                if run.len > 0 {
-                    hand_out(memory, run, pieces);
-                }
-                if is_full {
-                    break;
-                }
-            }
-
-            load.unserved_count -=
-                usize::from(*served_bytes < passed_bytes && passed_bytes == batches.bytes);
-            *served_bytes = passed_bytes.max(*served_bytes);
-            if batches.bytes == 0 || passed_bytes < batches.bytes {
+            serving.take(memory, item, key.end);
+            first.get_or_insert(item);
+            if serving.next < key.end {
                 break;
             }
         }
-        bytes
-    }
 
-    pub fn is_overdue(&self, partition: PartitionId) -> bool {
-        self.overdue.contains(&partition)
-    }
-
-    pub fn set_overdue(&mut self, partition: PartitionId) {
-        self.overdue.insert(partition);
-    }
-
-    /// Drops loads until at most `bytes_max` are left: first those that were served, then for a fetch that `is_asking`
-    /// those that were only read ahead. False if the shelf still has too many loads.
-    pub fn make_room(
-        &mut self,
-        memory: &mut dyn Memory,
-        bytes_max: usize,
-        is_asking: bool,
-    ) -> bool {
-        while self.loads.len() >= LOADS_MAX || self.memory_bytes() > bytes_max {
-            let served = self.loads.iter().position(|load| load.unserved_count == 0);
-            let ahead = || self.loads.iter().position(|load| is_asking && !load.is_asked_for);
-            let Some(at) = served.or_else(ahead) else { break };
-            self.drop_load(memory, at);
+        if let Some(first) = first {
+            let repeated = first.served.filter(|served| served.from == from);
+            let count = repeated.map_or(1, |served| served.count.saturating_add(1));
+            first.served = Some(Served { from, end: serving.next, count });
         }
-        self.loads.len() < LOADS_MAX
+        serving.bytes
+    }
+
+    /// Notes how far a fetch has come in a partition. Returns the stock for its consumer's next fetch.
+    ///
+    /// `None`: the partition needs no load. The fetch has read it by itself, or asks for the same batches again and again.
+    pub fn on_fetched(&mut self, now: Monotonic, cold: &ColdPartition) -> Option<Stock> {
+        let mut next = cold.offset;
+        if cold.found_bytes > 0 {
+            let (_, first) = self.items.range(ending_after(cold.partition, next)).next()?;
+            let served = first.served.filter(|served| served.from == cold.offset)?;
+            if served.count > STUCK_AFTER_FETCHES {
+                return None;
+            }
+            next = served.end;
+        }
+
+        // The items behind `next` become unread again, if another consumer has fetched them or a reply has dropped them.
+        let mut end = cold.offset;
+        for (key, item) in self.items.range_mut(ending_from(cold.partition, cold.offset)) {
+            if item.start > end {
+                break;
+            }
+            self.lots.set_fetched(now, item, key.end <= next);
+            end = key.end;
+        }
+        Some(self.stock(cold.partition, next))
+    }
+
+    pub fn stock(&self, partition: PartitionId, offset: Offset) -> Stock {
+        let mut stock = Stock { end: offset, bytes: 0 };
+        for (key, item) in self.items.range(ending_after(partition, offset)) {
+            if item.start > stock.end {
+                break;
+            }
+            let weighted_bytes = u64::from(item.bytes).saturating_mul(key.end.0 - stock.end.0);
+            stock.bytes += weighted_bytes.div_ceil(key.end.0 - item.start.0) as usize;
+            stock.end = key.end;
+        }
+        stock
+    }
+
+    /// True if the shelf has or had the batch in front of this offset. A fetch at that offset then continues an earlier one.
+    pub fn leads_to(&self, partition: PartitionId, offset: Offset) -> bool {
+        let first = self.items.range(ending_from(partition, offset)).next();
+        first.is_some_and(|(_, item)| item.start < offset)
+            || self.fetched_ends.contains(&Key { partition, end: offset })
+    }
+
+    pub fn add_miss(&mut self, partition: PartitionId, offset: Offset) {
+        if self.misses.len() >= MISSES_MAX {
+            self.misses.pop_first();
+        }
+        self.misses.insert((partition, offset));
+    }
+
+    pub fn has_miss(&self, partition: PartitionId, offset: Offset) -> bool {
+        self.misses.contains(&(partition, offset))
+    }
+
+    pub fn take_miss(&mut self, partition: PartitionId, offset: Offset) -> bool {
+        self.misses.remove(&(partition, offset))
     }
 
     #[inline]
     pub fn expire(&mut self, memory: &mut dyn Memory, now: Monotonic) {
-        while self.loads.first().is_some_and(|oldest| oldest.expires <= now) {
-            self.drop_load(memory, 0);
+        while let Some((&number, oldest)) = self.lots.fetched.first_key_value()
+            && oldest.since + FETCHED_LIFETIME <= now
+        {
+            self.drop_lot(memory, number);
         }
     }
 
-    /// Drops the batches of a segment. They must not bring back a record that the cleaner has removed.
-    pub fn forget_segment(&mut self, memory: &mut dyn Memory, sequence: u64) {
-        while let Some(at) = self.loads.iter().position(|load| load.sequence == sequence) {
-            self.drop_load(memory, at);
+    /// Drops the oldest fetched lots, until they have at most `kept_bytes`.
+    pub fn drop_fetched(&mut self, memory: &mut dyn Memory, kept_bytes: usize) {
+        while self.lots.fetched_bytes > kept_bytes
+            && let Some((&number, _)) = self.lots.fetched.first_key_value()
+        {
+            self.drop_lot(memory, number);
         }
     }
 
-    fn drop_load(&mut self, memory: &mut dyn Memory, at: usize) {
-        let load = self.loads.remove(at);
-        let missed = load.items.iter().filter(|item| load.is_asked_for && item.served_bytes == 0);
-        self.overdue.extend(missed.map(|item| item.batches.want.partition));
-        load.output.release(memory);
+    /// Drops the oldest unread lot. Returns its memory in bytes.
+    pub fn drop_unread(&mut self, memory: &mut dyn Memory) -> usize {
+        let Some((&number, lot)) = self.lots.unread.first_key_value() else { return 0 };
+        let bytes = lot.memory_bytes();
+
+        // A fetch with live records waits for no load. If each load were dropped before its successor comes, a slow
+        // consumer would never get a cold batch. After a miss it reads one partition by itself.
+        let mut items = lot.keys.iter().filter_map(|key| self.items.get_key_value(key));
+        if let Some((key, unread)) = items.find(|(_, item)| !item.is_fetched) {
+            self.add_miss(key.partition, unread.bookmark.offset);
+        }
+        self.drop_lot(memory, number);
+        bytes
+    }
+
+    /// Drops the batches of these segments. They must not bring back a record that the cleaner has removed.
+    pub fn forget_segments(&mut self, memory: &mut dyn Memory, sequences: RangeInclusive<u64>) {
+        let lots = self.lots.unread.iter().chain(&self.lots.fetched);
+        let affected = lots.filter(|(_, lot)| sequences.contains(&lot.sequence));
+        for number in affected.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.drop_lot(memory, number);
+        }
+    }
+
+    fn drop_lot(&mut self, memory: &mut dyn Memory, number: LotNumber) {
+        let lot = self.lots.remove(number);
+        for key in &lot.keys {
+            if self.items.get(key).is_some_and(|item| item.lot == number) {
+                self.items.remove(key);
+            }
+        }
+        lot.output.release(memory);
+
+        if self.fetched_ends.len() >= FETCHED_ENDS_MAX {
+            self.fetched_ends.clear();
+        }
+        self.fetched_ends.extend(lot.keys.first().filter(|_| lot.unread_count == 0));
+    }
+}
+
+impl Lots {
+    fn insert(&mut self, number: LotNumber, lot: Lot) {
+        if lot.unread_count > 0 {
+            self.unread_bytes += lot.memory_bytes();
+            self.unread.insert(number, lot);
+        } else {
+            self.fetched_bytes += lot.memory_bytes();
+            self.fetched.insert(number, lot);
+        }
+    }
+
+    fn remove(&mut self, number: LotNumber) -> Lot {
+        if let Some(lot) = self.unread.remove(&number) {
+            self.unread_bytes -= lot.memory_bytes();
+            return lot;
+        }
+        let lot = self.fetched.remove(&number).expect("items leave with their lot");
+        self.fetched_bytes -= lot.memory_bytes();
+        lot
+    }
+
+    fn set_fetched(&mut self, now: Monotonic, item: &mut Item, is_fetched: bool) {
+        if std::mem::replace(&mut item.is_fetched, is_fetched) == is_fetched {
+            return;
+        }
+
+        match self.unread.get_mut(&item.lot) {
+            Some(lot) if !is_fetched => lot.unread_count += 1,
+            Some(lot) if lot.unread_count > 1 => lot.unread_count -= 1,
+            // The lot loses its last unread item, or gets its first one.
+            _ => {
+                let lot = self.remove(item.lot);
+                let unread_count = usize::from(!is_fetched);
+                self.insert(item.lot, Lot { unread_count, since: now, ..lot });
+            }
+        }
+    }
+}
+
+impl Lot {
+    fn memory_bytes(&self) -> usize {
+        self.output.slot_bytes() + self.keys.len() * ITEM_BYTES
+    }
+}
+
+/// A read from the shelf, on its way through the items of a partition.
+struct Serving<'a> {
+    next: Offset,
+    bytes: u32,
+    bytes_max: u32,
+    pieces: &'a mut Vec<Piece>,
+}
+
+impl Serving<'_> {
+    /// Takes those batches of an item that fit. `end`: the offset behind the item.
+    fn take(&mut self, memory: &mut dyn Memory, item: &mut Item, end: Offset) {
+        // Mostly a fetch takes all batches. Then their headers, which have left the processor's cache, are not read.
+        if self.next == item.start && self.bytes + item.bytes <= self.bytes_max {
+            item.pieces.iter().for_each(|piece| hand_out(memory, *piece, self.pieces));
+            self.bytes += item.bytes;
+            self.next = end;
+            return;
+        }
+
+        let mut position =
+            if item.bookmark.offset <= self.next { item.bookmark.position } else { 0 };
+        let mut piece_end = 0;
+        for piece in &item.pieces {
+            piece_end += piece.len;
+            if position < piece_end {
+                let len = piece_end - position;
+                let rest = Piece { start: piece.start + piece.len - len, len, ..*piece };
+                position += self.take_entries(memory, rest);
+            }
+            if position < piece_end {
+                break;
+            }
+        }
+        item.bookmark = Bookmark { offset: self.next, position };
+    }
+
+    /// Takes the wanted entries of a piece. Returns the bytes in front of the first entry that does not fit.
+    fn take_entries(&mut self, memory: &mut dyn Memory, piece: Piece) -> u32 {
+        // `run` moves past the earlier entries, and then grows over the wanted ones.
+        let mut run = Piece { len: 0, ..piece };
+        let mut rest = memory.piece(piece);
+        while let Ok(header) = EntryHeader::decode(rest) {
+            let len = header.entry_bytes() as u32;
+            if header.next_offset() <= self.next {
+                run.start += len;
+            } else if self.bytes > 0 && self.bytes + len > self.bytes_max {
+                break;
+            } else {
+                run.len += len;
+                self.bytes += len;
+                self.next = header.next_offset();
+            }
+            rest = rest.get(len as usize..).unwrap_or_default();
+        }
+
+        if run.len > 0 {
+            hand_out(memory, run, self.pieces);
+        }
+        run.start + run.len - piece.start
     }
 }

@@ -101,6 +101,20 @@ pub enum CopyError {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ReadId(pub u64);
 
+/// The place from which a batch must be loaded, since it is not in the tail cache.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum ColdSource {
+    Disk,
+    Bucket,
+}
+
+/// Names a load, which brings batches into memory for readers that come back for them. Never used twice by a log.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct LoadId {
+    pub source: ColdSource,
+    pub(crate) number: u64,
+}
+
 /// The answer to a read of one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Read {
@@ -111,6 +125,8 @@ pub enum Read {
     },
     /// [`LogEvent::ReadDone`] follows.
     Waiting(ReadId),
+    /// The batches are on their way from the bucket. The reader asks again after [`LogEvent::Loaded`].
+    Loading(LoadId),
     /// There is no committed record at this offset yet.
     AtEnd,
     OutOfRange {
@@ -128,7 +144,7 @@ pub enum Read {
         from: Offset,
         to: Offset,
     },
-    /// Too many reads wait for the disk, or the batches are on their way from the bucket. [`LogEvent::ReadRoom`] says when to try again.
+    /// Too many reads wait for the disk. [`LogEvent::ReadRoom`] says when to try again.
     Busy,
     UnknownPartition,
     /// The disk or the bucket failed to read, which says nothing about the data; or the log was never recovered, or is closing.
@@ -357,6 +373,8 @@ pub enum LogEvent {
         lsn: Lsn,
         sequence: u64,
     },
+    /// This load has brought batches, or has ended. Its readers ask again.
+    Loaded(LoadId),
     /// A read that was refused as `Busy` may be tried again.
     ReadRoom,
     /// Log starts of partitions have moved. The shard reads the bounds again.

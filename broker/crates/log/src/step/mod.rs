@@ -27,9 +27,9 @@ pub use common::{Common, Purpose};
 pub use config::{BucketAccess, Compaction, LogConfig, Retention, Thinning, Tiering};
 pub use counters::LogCounters;
 pub use event::{
-    AppendError, Appended, Body, CopyError, LaneRead, Located, LogEvent, LogFailure, LogSpace,
-    Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, PartitionBounds, PartitionBytes, Read,
-    ReadId, RecoveryReport, Replayed,
+    AppendError, Appended, Body, ColdSource, CopyError, LaneRead, LoadId, Located, LogEvent,
+    LogFailure, LogSpace, Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, PartitionBounds,
+    PartitionBytes, Read, ReadId, RecoveryReport, Replayed,
 };
 pub use io::{Io, OpIds};
 pub use lifecycle::{Lifecycle, Phase};

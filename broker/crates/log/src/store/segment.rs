@@ -460,6 +460,12 @@ impl SealedSegment {
         self.parts.last().map_or(0, |last| last.point_end.into())
     }
 
+    pub fn point_count_of(&self, partition: PartitionId) -> u32 {
+        let Some(at) = self.page_of(partition) else { return 0 };
+        let before = self.parts[..at].last().map_or(0, |previous| previous.point_end);
+        self.parts[at].point_end.saturating_sub(before)
+    }
+
     /// Number of the index page with the points of a partition.
     pub fn page_of(&self, partition: PartitionId) -> Option<usize> {
         self.parts.binary_search_by_key(&partition, |part| part.partition).ok()

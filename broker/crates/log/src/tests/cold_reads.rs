@@ -12,7 +12,7 @@ use corelog_protocol::ids::Offset;
 
 use super::rig::{Disk, P, PartitionId, Q, Rig, body, config};
 use crate::format::footer::Trailer;
-use crate::{AppendError, ColdFetch, ColdPartition, LogConfig, Prefetch, Retention};
+use crate::{AppendError, ColdFetch, ColdPartition, ColdSource, LogConfig, Read, Retention};
 
 const REPLY_BYTES: u32 = 1 << 20;
 
@@ -70,24 +70,40 @@ impl Consumer {
     }
 
     fn request(&self) -> ColdFetch<'_> {
-        ColdFetch { partitions: &self.partitions, bytes_max: REPLY_BYTES, room: self.room }
+        ColdFetch {
+            partitions: &self.partitions,
+            bytes_max: REPLY_BYTES as usize,
+            room: self.room,
+            ahead_room: self.room,
+            is_sequential: false,
+        }
     }
 
-    /// Returns the offsets behind the batches that are prefetched.
+    /// Returns whether a load runs.
+    fn load(&self, rig: &mut Rig) -> bool {
+        !rig.call(|log, io| log.load(io, ColdSource::Disk, &self.request())).is_empty()
+    }
+
+    /// Returns the offsets behind the batches that are loaded.
     fn pass(&mut self, rig: &mut Rig) -> Vec<Offset> {
         let mut ends = Vec::new();
         for cold in &mut self.partitions {
             let mut pieces = Vec::new();
             let found = rig.call(|log, io| {
-                log.read_prefetched(
+                assert!(
+                    !log.take_miss(cold.partition, cold.offset),
+                    "the index leads to each batch"
+                );
+                log.read_loaded(
                     io,
-                    (cold.partition, 0),
+                    ColdSource::Disk,
+                    cold.partition,
                     cold.offset,
                     cold.bytes_max,
                     &mut pieces,
                 )
             });
-            cold.found_bytes = found.expect("the index leads to each batch");
+            cold.found_bytes = if let Some(Read::Ready { bytes }) = found { bytes } else { 0 };
 
             let mut next = cold.offset;
             for (header, body) in Entries::new(&rig.memory.take_pieces(pieces)).map(Result::unwrap)
@@ -102,14 +118,14 @@ impl Consumer {
     }
 
     fn fetch(&mut self, rig: &mut Rig) {
-        self.partitions.retain(|cold| rig.log.is_cold((cold.partition, 0), cold.offset));
+        self.partitions
+            .retain(|cold| rig.log.cold_source((cold.partition, 0), cold.offset).is_some());
         let mut ends = self.pass(rig);
-        while rig.call(|log, io| log.prefetch(io, &self.request())) != Prefetch::Idle {
+        while self.load(rig) && self.partitions.iter().all(|cold| cold.found_bytes == 0) {
             self.waits += 1;
             read_no_block_twice(rig);
             ends = self.pass(rig);
         }
-        rig.call(|log, io| log.read_ahead(io, &self.request()));
 
         self.fetches += u32::from(!ends.is_empty());
         for (cold, end) in self.partitions.iter_mut().zip(ends) {
@@ -132,14 +148,15 @@ impl Consumer {
     }
 }
 
-/// Completes all orders, the latest first.
+/// Completes all orders, the latest first. Two gathers may share the blocks between them.
 fn read_no_block_twice(rig: &mut Rig) {
     let mut seen = BTreeSet::new();
     while !rig.orders.is_empty() {
+        let gather = rig.log.counters().reads_cold;
         rig.orders.rotate_right(1);
         if let DiskOrder::Read { file, position, len, .. } = rig.complete(|_| true) {
             for block in (position..position + u64::from(len)).step_by(4096) {
-                assert!(seen.insert((file, block)), "the block at {block} is read twice");
+                assert!(seen.insert((gather, file, block)), "the block at {block} is read twice");
             }
         }
     }
@@ -169,7 +186,11 @@ fn topic_costs_the_blocks_of_its_batches_and_all_topics_cost_the_lane_once() {
         let mut all = Consumer::new(1..partitions + 1, REPLY_BYTES);
         let read = all.catch_up(&mut rig);
         assert_eq!(all.bytes, u64::from(batches) * (64 + len as u64));
-        assert!(read <= all.bytes * 3 / 2, "{read} for {} in {partitions} partitions", all.bytes);
+        assert!(
+            read <= all.bytes * 115 / 100,
+            "{read} for {} in {partitions} partitions",
+            all.bytes
+        );
         rig.stop();
     }
 }
@@ -260,18 +281,15 @@ fn damaged_page_does_not_slow_down_its_neighbor() {
     let trailer = trailer_of(&rig, &name).unwrap();
     rig.disk.flip(&name, (trailer.image_position + trailer.image_bytes) as usize);
 
-    rig.call(|log, io| log.prefetch(io, &Consumer::new(1..3, 1).request()));
+    Consumer::new(1..3, REPLY_BYTES).load(&mut rig);
     rig.run();
-    assert_eq!(
-        rig.call(|log, io| log.read_prefetched(io, (P, 0), Offset(0), 1, &mut Vec::new())),
-        None
-    );
+    assert!(rig.log.take_miss(P, Offset(0)));
     assert_eq!(Consumer::new(2..3, 1).pass(&mut rig), [Offset(1)]);
     rig.stop();
 }
 
 #[test]
-fn partitions_in_more_segments_than_one_fetch_reads_all_make_progress() {
+fn partitions_in_many_segments_all_make_progress() {
     let mut rig = Rig::started(LogConfig { segment_bytes: 1 << 20, ..uncached() }, Disk::new());
     for partition in (1..=12).map(PartitionId) {
         rig.log.open_partition(partition, Retention::default());
@@ -303,41 +321,65 @@ fn sequential_consumer_waits_only_for_its_first_two_fetches() {
 }
 
 #[test]
-fn nothing_is_read_ahead_after_a_seek_or_a_pause_or_without_memory() {
+fn log_reads_ahead_after_a_pause_but_not_after_a_seek_or_without_memory() {
     let mut rig = scattered(uncached(), 2, 200, 20_000);
     let mut consumer = Consumer::new(1..2, 70_000);
     consumer.fetch(&mut rig);
     consumer.partitions[0].offset = Offset(50);
     consumer.fetch(&mut rig);
     assert!(rig.orders.is_empty());
+    assert_eq!(rig.log.unread_bytes(), 0);
 
-    rig.pass(1_000);
-    consumer.fetch(&mut rig);
-    assert!(rig.orders.is_empty());
-
-    rig.pass(1_000);
+    rig.pass(60_000);
     consumer.room = 0;
+    consumer.pass(&mut rig);
+    assert!(!consumer.load(&mut rig));
+
+    consumer.room = 1 << 30;
     consumer.fetch(&mut rig);
-    assert_eq!(consumer.waits, 3);
+    assert!(rig.log.unread_bytes() > 500_000);
 }
 
 #[test]
-fn departed_consumers_stay_within_the_limit_and_give_their_memory_back() {
+fn unread_batches_stay_until_their_memory_is_needed_and_their_consumer_then_reads_by_itself() {
+    let mut rig = scattered(uncached(), 100, 20_000, 256);
+    let before = rig.memory.used_bytes();
+    let mut consumers = [1, 2].map(|id| Consumer::new(id..id + 1, REPLY_BYTES));
+    for consumer in &consumers {
+        consumer.load(&mut rig);
+        rig.run();
+    }
+
+    rig.pass(600_000);
+    assert_eq!(consumers[1].catch_up(&mut rig), 0);
+    while rig.call(|log, io| log.drop_unread(io.memory, ColdSource::Disk)) > 0 {}
+    assert!(rig.log.take_miss(P, Offset(0)));
+    rig.pass(2_000);
+    assert_eq!(rig.memory.used_bytes(), before);
+}
+
+#[test]
+fn index_pages_of_many_readers_stay_within_the_limit() {
     let read_bytes_max = 256 << 10;
     let mut rig = scattered(LogConfig { read_bytes_max, ..uncached() }, 100, 20_000, 256);
     let before = rig.memory.used_bytes();
     for id in 1..=100 {
-        let consumer = Consumer::new(id..id + 1, REPLY_BYTES);
-        rig.call(|log, io| log.prefetch(io, &consumer.request()));
-        rig.run();
         rig.read(PartitionId(id), 50, 1).unwrap();
-        assert!(rig.memory.used_bytes() <= before + 2 * read_bytes_max);
+        assert!(rig.memory.used_bytes() <= before + read_bytes_max);
     }
+}
 
-    assert!(rig.memory.used_bytes() > before + read_bytes_max, "batches and pages lie in the pool");
-    rig.pass(2_000);
-    assert_eq!(rig.memory.used_bytes(), before);
-    assert!(rig.log.is_overdue(P));
+#[test]
+fn partition_in_which_the_consumer_is_stuck_does_not_hold_up_its_neighbor() {
+    let mut rig = scattered(uncached(), 4, 12_000, 1_000);
+    let mut consumer = Consumer::new(1..3, 100_000);
+    for _ in 0..100 {
+        consumer.fetch(&mut rig);
+        rig.run();
+        consumer.partitions.sort_by_key(|cold| cold.partition);
+        consumer.partitions[0].offset = Offset(0);
+    }
+    assert_eq!(consumer.partitions.len(), 1, "the neighbor has reached its end");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Serves the log's entries to consumers and to other replicas: from memory, the disk or the bucket.
 
 use corelog_base::io::disk::DiskDone;
-use corelog_base::io::memory::Piece;
+use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::Monotonic;
 use corelog_history::entries;
 use corelog_protocol::batch::BatchFlags;
@@ -12,9 +12,9 @@ use corelog_protocol::message::AbortedRange;
 use crate::Log;
 use crate::compact::Compactor;
 use crate::read::{
-    BucketReads, ColdFetch, Prefetch, ReadContext, ReadOutcome, Reads, TimestampFilter, is_cold,
+    BucketReads, ColdFetch, ReadContext, ReadOutcome, Reads, TimestampFilter, is_only_on_disk,
 };
-use crate::step::{Io, LaneRead, LogEvent, Lookup, Read, ReadId};
+use crate::step::{ColdSource, Io, LaneRead, LoadId, LogEvent, Lookup, Read, ReadId};
 
 impl Log {
     /// The reads, the compactor as one of their users, and the parts of the log that they need.
@@ -63,53 +63,107 @@ impl Log {
         };
         if self.partitions.list[at as usize].is_in_bucket(offset) {
             let (bucket_reads, mut cx) = self.reading_bucket(io);
-            return bucket_reads.read(&mut cx, at, offset, bytes_max, pieces);
+            return bucket_reads.read(&mut cx, partition, offset, bytes_max, pieces);
         }
         let (reads, _, mut cx) = self.reading(io);
         reads.read_partition(&mut cx, at, offset, bytes_max, pieces)
     }
 
-    /// True if a fetch gets the batch with this offset through [`Self::prefetch`].
-    pub fn is_cold(&self, (partition, partition_at): (PartitionId, u32), offset: Offset) -> bool {
-        // Only a running log has the ticks at which unused batches expire.
+    /// The place from which a fetch must [load](Self::load) the batch with this offset. `None`: [`Self::read`] has the answer.
+    #[inline]
+    pub fn cold_source(
+        &self,
+        (partition, partition_at): (PartitionId, u32),
+        offset: Offset,
+    ) -> Option<ColdSource> {
+        let at = self.partitions.find_existing(partition, partition_at)?;
+        let partition = &self.partitions.list[at as usize];
+        if partition.is_in_bucket(offset) {
+            return self.lifecycle.is_recovered().then_some(ColdSource::Bucket);
+        }
+
+        // Only a running log has the ticks at which fetched batches leave its shelf.
         let is_running = self.lifecycle.is_running() && self.common.failure.is_none();
-        let at = self.partitions.find_existing(partition, partition_at);
-        is_running && at.is_some_and(|at| is_cold(&self.partitions.list[at as usize], offset))
+        (is_running && is_only_on_disk(partition, offset)).then_some(ColdSource::Disk)
     }
 
-    /// As [`Self::read`], from the batches that were prefetched. Returns their bytes, or 0 if [`Self::prefetch`] has yet
-    /// to bring them. `None`: only [`Self::read`] has the answer, since the offset is not cold, or the index misses it.
-    pub fn read_prefetched(
+    /// As [`Self::read`], from the batches that loads have brought. `None` if this one is not among them. Never waits.
+    pub fn read_loaded(
         &mut self,
         io: &mut Io<'_>,
-        (partition, partition_at): (PartitionId, u32),
+        source: ColdSource,
+        partition: PartitionId,
         offset: Offset,
         bytes_max: u32,
         pieces: &mut Vec<Piece>,
-    ) -> Option<u32> {
-        if !self.is_cold((partition, partition_at), offset) {
-            return None;
+    ) -> Option<Read> {
+        match source {
+            ColdSource::Disk => {
+                let bytes =
+                    self.reads.shelf_mut().serve(io.memory, partition, offset, bytes_max, pieces);
+                self.common.counters.reads_ahead_served += u64::from(bytes > 0);
+                (bytes > 0).then_some(Read::Ready { bytes })
+            }
+            ColdSource::Bucket => {
+                let (bucket_reads, mut cx) = self.reading_bucket(io);
+                bucket_reads.read_loaded(&mut cx, partition, offset, bytes_max, pieces)
+            }
         }
-        let at = self.partitions.find_existing(partition, partition_at)?;
-        let (reads, _, mut cx) = self.reading(io);
-        reads.read_prefetched(&mut cx, at, offset, bytes_max, pieces)
     }
 
-    /// Reads the batches of a fetch's [cold](Self::is_cold) partitions together, unless it has got some already.
-    pub fn prefetch(&mut self, io: &mut Io<'_>, fetch: &ColdFetch<'_>) -> Prefetch {
-        let (reads, _, mut cx) = self.reading(io);
-        reads.prefetch(&mut cx, fetch)
+    /// Notes which batches a fetch has taken, and loads the next ones. [`LogEvent::Loaded`] follows for each returned load.
+    pub fn load(
+        &mut self,
+        io: &mut Io<'_>,
+        source: ColdSource,
+        fetch: &ColdFetch<'_>,
+    ) -> Vec<LoadId> {
+        match source {
+            ColdSource::Disk => {
+                let (reads, _, mut cx) = self.reading(io);
+                Vec::from_iter(reads.load(&mut cx, fetch))
+            }
+            ColdSource::Bucket => {
+                let (bucket_reads, cx) = self.reading_bucket(io);
+                bucket_reads.load(&cx, fetch)
+            }
+        }
     }
 
-    /// This fetch is answered now. Reads the batches of the next one, if its consumer reads on and on.
-    pub fn read_ahead(&mut self, io: &mut Io<'_>, fetch: &ColdFetch<'_>) {
-        let (reads, _, mut cx) = self.reading(io);
-        reads.read_ahead(&mut cx, fetch);
+    /// True, once, if a load from the disk has failed to bring this batch to its fetch. That then uses [`Self::read`].
+    pub fn take_miss(&mut self, partition: PartitionId, offset: Offset) -> bool {
+        self.reads.shelf_mut().take_miss(partition, offset)
     }
 
-    /// True if an earlier fetch went without the batches of this partition, and no later one found them prefetched.
-    pub fn is_overdue(&self, partition: PartitionId) -> bool {
-        self.reads.is_overdue(partition)
+    /// Memory of the batches from the disk that wait for a fetch, in bytes. The bucket counts its own.
+    pub fn unread_bytes(&self) -> usize {
+        self.reads.shelf().unread_bytes()
+    }
+
+    /// Bytes that the running loads may add to [`Self::unread_bytes`].
+    pub fn loading_bytes(&self) -> usize {
+        self.reads.loading_bytes()
+    }
+
+    /// The time since which the oldest loaded batches wait for their reader.
+    pub fn unread_since(&self, source: ColdSource) -> Option<Monotonic> {
+        match source {
+            ColdSource::Disk => self.reads.shelf().unread_since(),
+            ColdSource::Bucket => self.bucket_reads.unread_since(),
+        }
+    }
+
+    /// Drops these oldest batches, since the shard needs their memory. Returns that in bytes.
+    pub fn drop_unread(&mut self, memory: &mut dyn Memory, source: ColdSource) -> usize {
+        match source {
+            ColdSource::Disk => self.reads.shelf_mut().drop_unread(memory),
+            ColdSource::Bucket => self.bucket_reads.drop_unread(),
+        }
+    }
+
+    /// Drops the batches from the disk that are kept only for a second reader.
+    pub fn drop_fetched_batches(&mut self, memory: &mut dyn Memory) {
+        self.reads.shelf_mut().drop_fetched(memory, 0);
     }
 
     /// Finds the first offset from `start` on whose append time is not earlier than `time`, in ms since the Unix epoch.
@@ -260,11 +314,6 @@ impl Log {
             let at = self.partitions.find_existing(partition, partition_at);
             at.is_some_and(|at| self.partitions.list[at as usize].is_in_bucket(offset))
         }
-    }
-
-    /// Whether this offset was loaded before, and its reader came too late. Such a reader has to wait for the next load.
-    pub fn has_missed_load(&self, partition: PartitionId, offset: Offset) -> bool {
-        self.bucket_reads.has_missed_load(partition, offset)
     }
 
     /// The aborted transaction to which a batch belongs. The batch must have been read in this step. `head`: its beginning.

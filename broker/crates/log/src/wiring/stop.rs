@@ -5,8 +5,6 @@
 //! ```
 //! A log that has failed, or was never recovered, writes nothing, and only closes its files.
 
-use corelog_base::io::time::Monotonic;
-
 use crate::Log;
 use crate::step::{Io, Phase};
 use crate::write::last_segment::LastSegment;
@@ -61,7 +59,7 @@ impl Log {
     fn close_files(&mut self, io: &mut Io<'_>) {
         self.damage.abandon_repair(io.memory);
         self.writer.clear(io.memory);
-        self.reads.expire(io.memory, Monotonic::NEVER);
+        self.reads.clear(io.memory);
         for partition in &mut self.partitions.list {
             partition.cached.clear();
         }

@@ -65,7 +65,7 @@ impl BacklogSearch {
         pieces: &[Piece],
     ) {
         match read {
-            Read::Waiting(_) | Read::Busy => {}
+            Read::Waiting(_) | Read::Loading(_) | Read::Busy => {}
             Read::Ready { bytes } => {
                 let before = self.next;
                 let entries = pieces.iter().flat_map(|piece| Entries::new(cx.memory.piece(*piece)));

@@ -8,7 +8,7 @@ use corelog_base::io::memory::Piece;
 use corelog_base::io::task::{Pending, Task};
 use corelog_base::limits::SLICE_WORK;
 use corelog_base::planted::{Bug, is_planted};
-use corelog_log::{Lookup, Read, ReadId, TimestampFilter};
+use corelog_log::{LoadId, Lookup, Read, ReadId, TimestampFilter};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::compression::Codec;
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -67,6 +67,7 @@ enum Search {
 enum Progress {
     Continues,
     Waits(ReadId),
+    Loading(LoadId),
     /// The log has too many reads in flight.
     Busy,
     Corrupt,
@@ -240,6 +241,7 @@ impl OffsetsHandler<'_> {
                     }
                 }
                 Progress::Waits(read) => lane.await_read(read, ReadOwner::Offsets(id)),
+                Progress::Loading(load) => lane.await_load(load, ReadOwner::Offsets(id)),
                 Progress::Busy => lane.postpone_read(ReadOwner::Offsets(id)),
                 Progress::Corrupt => {
                     damaged.extend(
@@ -386,6 +388,7 @@ impl Searching {
                 pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
                 return match read {
                     Read::Waiting(read) => Progress::Waits(read),
+                    Read::Loading(load) => Progress::Loading(load),
                     Read::Busy => Progress::Busy,
                     _ => Progress::Continues,
                 };
@@ -404,6 +407,7 @@ impl Searching {
                 pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
                 return match read {
                     Read::Waiting(read) => Progress::Waits(read),
+                    Read::Loading(load) => Progress::Loading(load),
                     Read::Busy => Progress::Busy,
                     _ => costly.map_or(Progress::Continues, Progress::Costly),
                 };

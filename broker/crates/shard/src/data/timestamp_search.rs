@@ -94,7 +94,7 @@ impl TimestampSearch {
         let start = self.filter.offsets.start;
         self.step = match read {
             Read::Ready { .. } => return self.search_entries(cx, codec, pieces),
-            Read::Waiting(_) | Read::Busy => self.step,
+            Read::Waiting(_) | Read::Loading(_) | Read::Busy => self.step,
             Read::AtEnd => SearchStep::Done(Ok(self.best)),
             // Records were deleted during the search.
             Read::OutOfRange { log_start, .. } if log_start > start => {

@@ -2,7 +2,7 @@
 //!
 //! The log decides when to write and flush. `pending` remembers which producers to acknowledge after that.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use corelog_base::account::Account;
@@ -10,7 +10,7 @@ use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::view::View;
 use corelog_health::report::Fault;
-use corelog_log::{Appended, Log, LossKind, LostFile, ReadId};
+use corelog_log::{Appended, LoadId, Log, LossKind, LostFile, ReadId};
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset, PartitionId};
 use corelog_protocol::produce::StageTimes;
 use corelog_protocol::{Durability, ErrorCode};
@@ -76,6 +76,8 @@ pub struct Lane {
     pub(super) times: StageClock,
     /// Reads from the disk that are in flight, with the jobs that wait for them.
     pub(super) reads: BTreeMap<ReadId, ReadOwner>,
+    /// The jobs that each load wakes.
+    load_readers: BTreeMap<LoadId, BTreeSet<ReadOwner>>,
     /// Reads that the log refused because too many were in flight.
     reads_to_retry: VecDeque<ReadOwner>,
     /// Bytes and records appended and served here, and their rates per second while this replica leads.
@@ -104,6 +106,7 @@ impl Lane {
             bulk: BulkWindow::default(),
             copy_inflow: Inflow::default(),
             reads: BTreeMap::new(),
+            load_readers: BTreeMap::new(),
             reads_to_retry: VecDeque::new(),
             traffic: Traffic::default(),
             meter: None,
@@ -274,6 +277,22 @@ impl Lane {
     pub fn cancel_read(&mut self, read: ReadId) {
         self.reads.remove(&read);
         self.log.cancel_read(read);
+    }
+
+    /// A job waits for this load, from the disk or from the bucket.
+    pub fn await_load(&mut self, load: LoadId, owner: ReadOwner) {
+        self.load_readers.entry(load).or_default().insert(owner);
+    }
+
+    pub fn leave_load(&mut self, load: LoadId, owner: ReadOwner) {
+        if let Some(readers) = self.load_readers.get_mut(&load) {
+            readers.remove(&owner);
+        }
+    }
+
+    /// A load has batches, or has ended. Returns the jobs that still wait for it.
+    pub fn take_load_readers(&mut self, load: LoadId) -> BTreeSet<ReadOwner> {
+        self.load_readers.remove(&load).unwrap_or_default()
     }
 
     /// The log has too many reads in flight. The job tries again after the next one is complete.

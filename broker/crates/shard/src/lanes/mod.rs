@@ -20,6 +20,7 @@ pub mod own_batch;
 pub mod partitions;
 pub mod pending;
 pub mod replication;
+mod shelf_loan;
 pub mod stage_clock;
 pub mod waiting;
 
@@ -29,6 +30,7 @@ use std::ops::{Index, IndexMut};
 use corelog_base::invariant;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_log::ColdSource;
 use corelog_protocol::ids::LaneId;
 
 use self::bulk::QuietProducers;
@@ -38,6 +40,7 @@ use self::lane_set::LaneSet;
 use crate::lanes::cache_loan::CacheLoan;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::latency::RecentLatency;
+use crate::lanes::shelf_loan::ShelfLoan;
 use crate::{Cx, LaneIndex, ShardConfig};
 
 #[derive(Debug, Default)]
@@ -55,6 +58,7 @@ pub(crate) struct Lanes {
     commit_writes: RecentLatency,
     commit_flushes: RecentLatency,
     cache_loan: CacheLoan,
+    shelf_loan: ShelfLoan,
     windows: BTreeMap<DirectoryId, CommitWindow>,
 }
 
@@ -179,6 +183,22 @@ impl Lanes {
     #[inline]
     pub fn trim_caches(&mut self, cx: &mut Cx<'_>) {
         self.cache_loan.on_step_end(cx, &mut self.list, &self.active);
+        self.shelf_loan.on_step_end(cx, &mut self.list);
+    }
+
+    /// See [`ShelfLoan::on_cold_fetch`].
+    pub fn on_cold_fetch(&mut self, cx: &mut Cx<'_>, fetched_bytes: usize) {
+        self.shelf_loan.on_cold_fetch(cx, &mut self.list, fetched_bytes);
+    }
+
+    /// See [`ShelfLoan::make_room`].
+    pub fn make_room_on_shelves(&mut self, cx: &mut Cx<'_>, source: ColdSource) {
+        self.shelf_loan.make_room(cx, &mut self.list, source);
+    }
+
+    /// See [`ShelfLoan::read_ahead_room`].
+    pub fn read_ahead_room(&self, cx: &Cx<'_>) -> usize {
+        ShelfLoan::read_ahead_room(cx, &self.list)
     }
 
     /// Lets the logs write the commits that are due, or offer them to their followers.

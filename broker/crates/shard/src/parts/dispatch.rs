@@ -13,8 +13,8 @@
 
 use corelog_api::refusal::{NOT_LEADER, REMOVED, STOPPING};
 use corelog_api::{
-    AdminRequest, AdminRoute, Allowed, Caller, Callers, Grants, Invalid, Refusal, Relay, Request,
-    Subject, Ticket,
+    AdminRequest, AdminRoute, Allowed, Caller, Callers, FetchRound, Grants, Invalid, Refusal,
+    Relay, Request, Subject, Ticket,
 };
 use corelog_base::io::connection::Conn;
 use corelog_protocol::access::Operation;
@@ -173,8 +173,9 @@ impl Parts {
             return Err(REMOVED);
         }
         within_limit?;
-        if let Request::Fetch(fetch, _) = request {
-            cx.counters.fetches += u64::from(caller.is_client());
+        if let Request::Fetch(fetch, dialect) = request {
+            cx.counters.fetches +=
+                u64::from(caller.is_client() && dialect.round() == FetchRound::First);
             Fetches::admit(cx, fetch)?;
         }
         Ok(())

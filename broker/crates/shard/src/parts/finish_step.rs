@@ -4,7 +4,7 @@
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::memory::Piece;
-use corelog_log::{LogEvent, LogFailure, Read, ReadId, RecoveryReport};
+use corelog_log::{LoadId, LogEvent, LogFailure, Read, ReadId, RecoveryReport};
 use corelog_protocol::ids::LaneId;
 
 use super::Parts;
@@ -150,6 +150,7 @@ impl Parts {
                     self.offsets.on_lookup(cx, id, answer);
                 }
             }
+            LogEvent::Loaded(load) => self.on_loaded(lane, load),
             LogEvent::ReadRoom => {
                 self.retry_reads(lane);
                 self.replicate_lane(cx, lane);
@@ -320,6 +321,17 @@ impl Parts {
         self.lanes.fail_directory(directory);
         for shard in cx.other_shards() {
             cx.send_to_shard(shard, ShardMessage::DirectoryFailed { directory });
+        }
+    }
+
+    /// Wakes the readers of a load. The hosted states ask again by themselves.
+    fn on_loaded(&mut self, lane: LaneIndex, load: LoadId) {
+        for reader in self.lanes[lane].take_load_readers(load) {
+            match reader {
+                ReadOwner::Fetch(id) => self.fetches.on_loaded(id, lane, load),
+                ReadOwner::Offsets(id) => self.offsets.retry(id),
+                ReadOwner::Groups(_) | ReadOwner::Queues(_) | ReadOwner::Transactions(_) => {}
+            }
         }
     }
 

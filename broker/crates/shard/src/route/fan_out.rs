@@ -4,7 +4,9 @@
 //! answers as soon as one part has found records: the other parts then return their records so far.
 
 use corelog_api::refusal::OVERLOADED;
-use corelog_api::{AdminRequest, AdminRoute, Caller, Callers, FetchDialect, Refusal, Request};
+use corelog_api::{
+    AdminRequest, AdminRoute, Caller, Callers, FetchDialect, FetchRound, Refusal, Request,
+};
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::limits::FETCH_BYTES_MAX;
 use corelog_protocol::ids::{PartitionId, ShardId};
@@ -79,7 +81,7 @@ impl FanOuts {
             fetch.any_replica,
             check,
         );
-        // Each part gets an equal share of the byte limits.
+        // The parts share the byte limits. A Kafka client gets the shares of idle shards in its further rounds.
         let count = shares.len() as u32;
         let bytes_min = fetch.bytes_min.div_ceil(count);
         let reply_bytes_max = dialect.reply_bytes_max(cx.config.frame_bytes_max);
@@ -88,6 +90,11 @@ impl FanOuts {
         let merge = Merge::fetch(fetch.partitions.clone(), reply_bytes_max);
         self.start(caller, shares, merge, |positions| {
             let partitions = pick(&fetch.partitions, positions);
+            let bytes_max = if dialect.round() == FetchRound::Ahead {
+                (fetch.bytes_max as usize * partitions.len() / fetch.partitions.len()) as u32
+            } else {
+                bytes_max
+            };
             Request::Fetch(Fetch { partitions, bytes_min, bytes_max, ..fetch }, dialect.clone())
         })
     }

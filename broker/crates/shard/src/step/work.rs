@@ -70,6 +70,11 @@ pub(crate) mod cost {
         bytes / 2
     }
 
+    /// Stored batches that are queued for a socket. Only a small response copies them.
+    pub fn queued_batches(count: usize, bytes: u64) -> u64 {
+        30 * count as u64 + copy(bytes.min(1 << 20))
+    }
+
     /// Bytes that a fetch takes from the bucket. They are copied out of its answer, checksummed, and copied into the pool.
     pub const fn bucket_read(bytes: u64) -> u64 {
         2 * copy(bytes)

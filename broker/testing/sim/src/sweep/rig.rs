@@ -233,6 +233,7 @@ impl<D: Device> Rig<D> {
                     self.reported.reads.push((read, answer, pieces));
                 }
                 LogEvent::LookupDone { .. }
+                | LogEvent::Loaded(_)
                 | LogEvent::ReadRoom
                 | LogEvent::LogStartMoved
                 | LogEvent::Damaged { .. }

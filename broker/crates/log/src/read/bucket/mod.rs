@@ -50,11 +50,11 @@ impl BucketReads {
         let Self { shelf, searches, index, read_failure, .. } = self;
         let mut on_failure = |failure| *read_failure = Some((failure, now));
 
-        let mut has_ended = shelf.advance(now, &mut on_failure);
-        has_ended |= searches.advance(now, &mut on_failure);
+        shelf.advance(now, &mut common.events, &mut on_failure);
+        let mut has_ended = searches.advance(now, &mut on_failure);
         if is_closing {
-            has_ended |= shelf.is_loading() || searches.is_searching();
-            (*shelf, *searches) = Default::default();
+            shelf.clear(&mut common.events);
+            has_ended |= std::mem::take(searches).is_searching();
         }
         if has_ended {
             common.events.push_back(LogEvent::ReadRoom);

@@ -1,12 +1,15 @@
 //! Reads below the local start. A *load* brings some extents of a partition from the bucket, and leaves them on the shelf
-//! as a *chunk*. The reader is told `Busy` meanwhile, and asks again after [`LogEvent::ReadRoom`].
+//! as a *chunk*. The reader is told `Loading` meanwhile, and asks again after [`LogEvent::Loaded`].
 //!
 //! So a load outlives the fetch that has begun it, and even fetches that never wait make progress. While a reader goes on
 //! from chunk to chunk, each load is twice as large as the one before, and runs ahead of the reader.
 //!
+//! A chunk stays until it is read, or until its memory is needed. Only a reader without any batches may claim the memory
+//! of others. All further loads are *optional*, and give up if the memory is short.
+//!
 //! Every failure of the bucket is [`Read::Failed`], which readers repeat. Only an intact catalog, or an operator, says that offsets are lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use corelog_base::io::bucket::BucketError;
@@ -19,8 +22,8 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
 
 use super::{BucketReads, ReadFailure};
-use crate::read::ReadContext;
-use crate::step::{LogEvent, Read};
+use crate::read::{ColdFetch, ReadContext};
+use crate::step::{ColdSource, LoadId, LogEvent, Read};
 
 /// Size of a reader's first load, and of its largest one.
 const LOAD_BYTES_MIN: usize = 256 << 10;
@@ -29,28 +32,40 @@ const LOAD_BYTES_MAX: usize = 8 << 20;
 const LOAD_PACKS_MAX: usize = 16;
 /// Loads of a lane at once. Those of neighboring partitions share their requests.
 const LOADS_MAX: usize = 256;
-/// How long a chunk waits for its reader, and how long if other readers wait for its memory.
-const CHUNK_LIFETIME: Nanos = Nanos::from_secs(10);
-const CONTENDED_CHUNK_LIFETIME: Nanos = Nanos::from_secs(1);
-/// The same for a chunk that was read to its end. A queue, or a fetch that also waits for the disk, may read it again.
-const FINISHED_CHUNK_LIFETIME: Nanos = Nanos::from_millis(100);
-/// How long, and for how many chunks, the shelf remembers that their reader came too late.
-const MISSED_LIFETIME: Nanos = Nanos::from_secs(900);
-const MISSED_MAX: usize = 4_096;
+/// Partitions of a fetch whose loads are not optional, in each lane.
+const REQUIRED_PARTITIONS: usize = 2;
+/// How long a chunk stays after it was read to its end. A queue or a second consumer may read it again.
+const FINISHED_LIFETIME: Nanos = Nanos::from_secs(1);
+/// How long an unfinished and a finished chunk keep their memory from a waiting load.
+const UNFINISHED_GRACE: Nanos = Nanos::from_secs(1);
+const FINISHED_GRACE: Nanos = Nanos::from_millis(100);
 /// How long readers get the error of a load, before it is tried again.
 pub(super) const FAILURE_LIFETIME: Nanos = Nanos::from_secs(1);
 
 /// The loads and chunks of a lane, each under its partition and the offset that was asked for.
 #[derive(Debug, Default)]
 pub struct Shelf {
-    loads: BTreeMap<(PartitionId, Offset), Job<Result<Chunk, BucketError>>>,
+    loads: BTreeMap<(PartitionId, Offset), RunningLoad>,
+    issued: u64,
     chunks: BTreeMap<(PartitionId, Offset), Chunk>,
     /// Each failed load with the time of its failure.
     failures: BTreeMap<(PartitionId, Offset), Monotonic>,
-    /// Each chunk that was dropped before its reader came back, with that time.
-    missed: BTreeMap<(PartitionId, Offset), Monotonic>,
     /// When the next chunk gives its memory to a waiting load.
     next_release: Option<Monotonic>,
+}
+
+#[derive(Debug)]
+struct RunningLoad {
+    id: LoadId,
+    need: Need,
+    /// Brings no chunk if it is optional and has given up.
+    job: Job<Result<Option<Chunk>, BucketError>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Need {
+    Required,
+    Optional,
 }
 
 /// Verified batches of one partition. It has all that exist from its key up to `end`.
@@ -64,6 +79,10 @@ struct Chunk {
     load_bytes: usize,
     used_at: Monotonic,
     progress: Progress,
+    /// All batches below this offset have been read.
+    read_end: Offset,
+    /// The reader takes a good part of this chunk, and so is likely to want the next one.
+    is_read_on: bool,
     memory: Permit,
 }
 
@@ -81,16 +100,15 @@ struct Load {
     from: Offset,
     /// Every transaction with a batch below this offset has ended.
     limit: Offset,
+    /// The chunk of another reader begins here, and serves this reader too.
+    next_chunk: Option<Offset>,
     bytes: usize,
+    need: Need,
     /// The lane's aborted ranges that the root may lack.
     aborted: Vec<AbortedRange>,
 }
 
 impl BucketReads {
-    pub fn has_missed_load(&self, partition: PartitionId, offset: Offset) -> bool {
-        self.shelf.missed.contains_key(&(partition, offset))
-    }
-
     /// The aborted transaction to which a batch on the shelf belongs. `head`: the batch's beginning.
     pub fn aborted_range(
         &self,
@@ -112,133 +130,236 @@ impl BucketReads {
         self.shelf.chunks_of(partition, Offset(u64::MAX)).any(|chunk| !chunk.aborted.is_empty())
     }
 
-    /// As [`crate::Log::read`], for an offset in the bucket. `at`: index of the partition.
+    /// As [`crate::Log::read`], for an offset in the bucket.
     pub fn read(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
-        at: u32,
+        partition: PartitionId,
         offset: Offset,
         bytes_max: u32,
         pieces: &mut Vec<Piece>,
     ) -> Read {
-        let now = cx.io.now.monotonic;
-        let id = cx.partitions.list[at as usize].id;
-        let compacted_end = Offset(cx.tail.upkeep.compacted_end(id));
-
-        let shelf = &mut self.shelf;
-        let Some(chunk) = shelf.take_up(id, offset, now) else {
-            if shelf.failures.contains_key(&(id, offset)) {
-                return Read::Failed;
-            }
-            let has_begun = self.begin_load(cx, at, offset, LOAD_BYTES_MIN);
-            return if has_begun { Read::Busy } else { Read::Failed };
-        };
-
-        let was_begun = chunk.progress == Progress::Begun;
-        let read = chunk.serve(cx.io.memory, offset, bytes_max as usize, compacted_end, pieces);
-        let (end, load_bytes) = (chunk.end, chunk.load_bytes);
-        cx.common.counters.reads_bucket += 1;
-
-        // Only a reader that takes a good part of its chunk is likely to want the next one.
-        let has_read_through = was_begun && chunk.progress == Progress::Finished;
-        let is_reading_on =
-            has_read_through || load_bytes > LOAD_BYTES_MIN || bytes_max as usize >= LOAD_BYTES_MIN;
-        if is_reading_on && !self.shelf.has(id, end) && !Self::is_read_memory_awaited(cx) {
-            self.begin_load(cx, at, end, 2 * load_bytes);
+        // A reader of a single batch gets only the extent with that batch.
+        let is_single = bytes_max <= 1;
+        let bytes = if is_single { 0 } else { LOAD_BYTES_MIN };
+        if let Some(load) = self.begin_load(cx, partition, offset, bytes, Need::Required) {
+            return Read::Loading(load);
         }
-        read
+
+        let read = self.read_loaded(cx, partition, offset, bytes_max, pieces);
+        if !is_single {
+            self.read_ahead(cx, partition, offset);
+        }
+        read.unwrap_or(Read::Failed)
     }
 
-    fn is_read_memory_awaited(cx: &ReadContext<'_, '_>) -> bool {
-        let access = cx.common.config.bucket.as_ref();
-        access.is_some_and(|access| access.bucket.is_read_memory_awaited())
-    }
-
-    /// Begins a load, unless it runs already or has to wait for other loads. Returns false if the offset cannot be loaded now.
-    fn begin_load(
+    /// See [`crate::Log::read_loaded`].
+    pub fn read_loaded(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
-        at: u32,
+        partition: PartitionId,
+        offset: Offset,
+        bytes_max: u32,
+        pieces: &mut Vec<Piece>,
+    ) -> Option<Read> {
+        let Some(chunk) = self.shelf.take_up(partition, offset, cx.io.now.monotonic) else {
+            return self.shelf.failures.contains_key(&(partition, offset)).then_some(Read::Failed);
+        };
+        cx.common.counters.reads_bucket += 1;
+
+        let was_begun = chunk.progress == Progress::Begun;
+        let compacted_end = Offset(cx.tail.upkeep.compacted_end(partition));
+        let read = chunk.serve(cx.io.memory, offset, bytes_max as usize, compacted_end, pieces);
+        let has_read_through = was_begun && chunk.progress == Progress::Finished;
+        chunk.is_read_on |= has_read_through
+            || chunk.load_bytes > LOAD_BYTES_MIN
+            || bytes_max as usize >= LOAD_BYTES_MIN;
+
+        // A chunk for a single batch has done its job. One that reports a loss must not outlast a repair of the bucket.
+        if chunk.load_bytes == 0 || !matches!(read, Read::Ready { .. }) {
+            chunk.progress = Progress::Finished;
+        }
+        Some(read)
+    }
+
+    /// See [`crate::Log::load`].
+    pub fn load(&mut self, cx: &ReadContext<'_, '_>, fetch: &ColdFetch<'_>) -> Vec<LoadId> {
+        let mut supplied_count = 0;
+        for cold in fetch.partitions {
+            let load = self.shelf.loads.get(&(cold.partition, cold.offset));
+            supplied_count += usize::from(load.is_some_and(|load| load.need == Need::Required));
+            if let Some(chunk) =
+                self.shelf.take_up(cold.partition, cold.offset, cx.io.now.monotonic)
+            {
+                supplied_count += 1;
+                // The reply had no room for the chunk's last batch.
+                if cold.found_bytes == 0 && chunk.progress == Progress::Finished {
+                    chunk.progress = Progress::Begun;
+                }
+            }
+        }
+        if fetch.room == 0 && !fetch.is_sequential {
+            return Vec::new();
+        }
+
+        // The partitions without batches get the free memory first, so that none starves.
+        let mut loads = Vec::new();
+        let share = fetch.bytes_max / fetch.partitions.len().max(1);
+        for cold in fetch.partitions.iter().filter(|cold| cold.found_bytes == 0) {
+            let is_required = fetch.room > 0 && supplied_count + loads.len() < REQUIRED_PARTITIONS;
+            let need = if is_required { Need::Required } else { Need::Optional };
+            let ahead_bytes =
+                if fetch.is_sequential { share.min(cold.bytes_max as usize) } else { 0 };
+            let bytes = ahead_bytes.max(LOAD_BYTES_MIN);
+            loads.extend(self.begin_load(cx, cold.partition, cold.offset, bytes, need));
+        }
+        loads.dedup();
+
+        for cold in fetch.partitions {
+            self.read_ahead(cx, cold.partition, cold.offset);
+        }
+        loads
+    }
+
+    /// Loads the successor of the chunk with this offset, if its reader is likely to want that.
+    fn read_ahead(&mut self, cx: &ReadContext<'_, '_>, partition: PartitionId, offset: Offset) {
+        let chunk = self.shelf.chunk_with(partition, offset);
+        if let Some(&Chunk { end, load_bytes, .. }) = chunk.filter(|chunk| chunk.is_read_on)
+            && cx.partitions.get(partition).is_some_and(|partition| partition.is_in_bucket(end))
+        {
+            self.begin_load(cx, partition, end, LOAD_BYTES_MIN.max(2 * load_bytes), Need::Optional);
+        }
+    }
+
+    /// Begins a load, unless it runs already. Returns the load after which the reader asks again.
+    ///
+    /// `None`: the shelf has the chunk or its failure, or the load is optional and has no room.
+    fn begin_load(
+        &mut self,
+        cx: &ReadContext<'_, '_>,
+        partition: PartitionId,
         from: Offset,
         bytes: usize,
-    ) -> bool {
+        need: Need,
+    ) -> Option<LoadId> {
+        let key = (partition, from);
         let now = cx.io.now.monotonic;
-        let Some(index) = self.index_for_read(cx) else { return false };
-        let (partition, transactions) = (&cx.partitions.list[at as usize], &cx.tail.transactions);
-        let (shelf, local_start) = (&mut self.shelf, partition.local_start_announced);
-
-        // Only a restore leaves an open transaction below the local start, and that ends within moments.
-        let limit = local_start.min(transactions.stable_end(partition));
-        if from >= limit {
-            return false;
+        if self.shelf.chunk_with(partition, from).is_some()
+            || self.shelf.failures.contains_key(&key)
+        {
+            return None;
         }
-        if shelf.loads.contains_key(&(partition.id, from)) || shelf.loads.len() >= LOADS_MAX {
-            return true;
+        if let Some(running) = self.shelf.loads.get(&key) {
+            return Some(running.id);
+        }
+        if self.shelf.loads.len() >= LOADS_MAX {
+            // The end of any load makes room for this one.
+            return self.shelf.loads.first_key_value().map(|(_, running)| running.id);
+        }
+
+        let Some((index, mut load)) = self.index_for_read(cx).zip(Load::new(cx, key, bytes, need))
+        else {
+            self.shelf.failures.insert(key, now);
+            return None;
+        };
+        if need == Need::Optional && !index.bucket().can_spare(0) {
+            return None;
         }
 
         // A reader has up to two chunks, and leaves half of the shard's memory to the other lanes.
+        let shelf = &mut self.shelf;
         let share = index.bucket().read_bytes_max() / (2 * shelf.reader_count().max(1) + 2);
-        let bytes = bytes.min(share).clamp(LOAD_BYTES_MIN, LOAD_BYTES_MAX);
-        let aborted = transactions
-            .aborted_in(partition.id)
-            .filter(|range| range.first < limit && range.last >= limit)
-            .map(|range| range.range());
+        load.bytes = bytes.min(share.clamp(LOAD_BYTES_MIN, LOAD_BYTES_MAX));
+        load.next_chunk = shelf.next_start(partition, from);
 
-        let load = Load { partition: partition.id, from, limit, bytes, aborted: aborted.collect() };
         let mut job = Job::new(load.run(index));
-        match job.poll() {
-            None => _ = shelf.loads.insert((partition.id, from), job),
-            // A load needs at least one answer of the bucket, unless its offset is in no catalog.
-            Some(Ok(chunk)) => {
-                shelf.chunks.insert((partition.id, from), Chunk { used_at: now, ..chunk });
-                cx.common.events.push_back(LogEvent::ReadRoom);
-            }
-            Some(Err(_)) => return false,
+        if let Some(result) = job.poll() {
+            shelf.on_load_ended(key, now, result);
+            return None;
         }
-        true
+        shelf.issued += 1;
+        let id = LoadId { source: ColdSource::Bucket, number: shelf.issued };
+        shelf.loads.insert(key, RunningLoad { id, need, job });
+        Some(id)
+    }
+
+    /// The time since which the least recently used chunk waits for its reader.
+    pub fn unread_since(&self) -> Option<Monotonic> {
+        self.shelf.chunks.values().map(|chunk| chunk.used_at).min()
+    }
+
+    /// Drops that chunk, and returns its bytes.
+    pub fn drop_unread(&mut self) -> usize {
+        let oldest = self.shelf.chunks.iter().min_by_key(|(_, chunk)| chunk.used_at);
+        let Some((&key, chunk)) = oldest else { return 0 };
+        let bytes = chunk.extents.iter().map(|(_, bytes)| bytes.len()).sum();
+        self.shelf.chunks.remove(&key);
+        bytes
     }
 }
 
 impl Shelf {
-    pub fn is_loading(&self) -> bool {
-        !self.loads.is_empty()
-    }
-
     pub fn deadline(&self) -> Option<Monotonic> {
         self.next_release
     }
 
-    /// Continues the loads, and drops old chunks. Returns whether a load has ended.
-    pub fn advance(&mut self, now: Monotonic, on_failure: &mut impl FnMut(ReadFailure)) -> bool {
+    /// Continues the loads, and drops the chunks that are of no more use or must make way.
+    pub fn advance(
+        &mut self,
+        now: Monotonic,
+        events: &mut VecDeque<LogEvent>,
+        on_failure: &mut impl FnMut(ReadFailure),
+    ) {
         self.failures.retain(|_, failed_at| now < *failed_at + FAILURE_LIFETIME);
-        self.missed.retain(|_, dropped_at| now < *dropped_at + MISSED_LIFETIME);
-        self.chunks.retain(|key, chunk| {
-            let is_kept = now < chunk.used_at + chunk.lifetime();
-            if !is_kept && chunk.progress == Progress::Unread && self.missed.len() < MISSED_MAX {
-                self.missed.insert(*key, now);
-            }
-            is_kept
+        self.chunks.retain(|_, chunk| {
+            chunk.progress != Progress::Finished || now < chunk.used_at + FINISHED_LIFETIME
         });
 
-        let count_before = self.loads.len();
-        self.loads.retain(|&(partition, offset), load| {
-            match load.poll() {
-                None => return true,
-                Some(Ok(chunk)) => {
-                    self.chunks.insert((partition, offset), Chunk { used_at: now, ..chunk });
-                }
-                Some(Err(error)) => {
-                    self.missed.remove(&(partition, offset));
-                    self.failures.insert((partition, offset), now);
-                    on_failure(ReadFailure { partition, offset, error });
-                }
+        let loads = self.loads.iter_mut();
+        let ended: Vec<_> =
+            loads.filter_map(|(key, load)| Some((*key, load.job.poll()?))).collect();
+        for (key @ (partition, offset), result) in ended {
+            events.extend(self.loads.remove(&key).map(|load| LogEvent::Loaded(load.id)));
+            if let Some(error) = self.on_load_ended(key, now, result) {
+                on_failure(ReadFailure { partition, offset, error });
             }
-            false
-        });
+        }
 
-        let awaited = self.chunks.values().filter(|chunk| chunk.memory.is_awaited());
-        self.next_release = awaited.map(|chunk| chunk.used_at + chunk.lifetime()).min();
-        self.loads.len() < count_before
+        // One chunk goes at a time. Its memory wakes the waiting loads, and so leads here again if they need more.
+        let awaited = self.chunks.iter().take_while(|(_, chunk)| chunk.memory.is_awaited());
+        self.next_release = None;
+        match awaited.map(|(key, chunk)| (chunk.grace_end(), *key)).min() {
+            Some((grace_end, key)) if grace_end <= now => _ = self.chunks.remove(&key),
+            Some((grace_end, _)) => self.next_release = Some(grace_end),
+            None => {}
+        }
+    }
+
+    /// Keeps the result of a load for its readers. Returns its error.
+    fn on_load_ended(
+        &mut self,
+        key: (PartitionId, Offset),
+        now: Monotonic,
+        result: Result<Option<Chunk>, BucketError>,
+    ) -> Option<BucketError> {
+        match result {
+            Ok(chunk) => {
+                self.chunks.extend(chunk.map(|chunk| (key, Chunk { used_at: now, ..chunk })));
+                None
+            }
+            Err(error) => {
+                self.failures.insert(key, now);
+                Some(error)
+            }
+        }
+    }
+
+    /// Ends all loads and drops all chunks, since the log closes.
+    pub fn clear(&mut self, events: &mut VecDeque<LogEvent>) {
+        events.extend(self.loads.values().map(|load| LogEvent::Loaded(load.id)));
+        self.loads.clear();
+        self.chunks.clear();
+        self.next_release = None;
     }
 
     /// The chunks of a partition that begin up to this offset, the last one first.
@@ -247,11 +368,16 @@ impl Shelf {
         chunks.rev().map(|(_, chunk)| chunk)
     }
 
-    /// Whether this offset is on the shelf, or on its way, or has just failed.
-    fn has(&self, partition: PartitionId, offset: Offset) -> bool {
-        self.loads.contains_key(&(partition, offset))
-            || self.failures.contains_key(&(partition, offset))
-            || self.chunks_of(partition, offset).any(|chunk| offset < chunk.end)
+    fn chunk_with(&self, partition: PartitionId, offset: Offset) -> Option<&Chunk> {
+        self.chunks_of(partition, offset).find(|chunk| offset < chunk.end)
+    }
+
+    /// The first offset from this one on at which a chunk or a load begins.
+    fn next_start(&self, partition: PartitionId, offset: Offset) -> Option<Offset> {
+        let later = (partition, offset)..=(partition, Offset(u64::MAX));
+        let of_chunk = self.chunks.range(later.clone()).next().map(|((_, start), _)| *start);
+        let of_load = self.loads.range(later).next().map(|((_, start), _)| *start);
+        of_chunk.into_iter().chain(of_load).min()
     }
 
     /// Estimate of the number of readers.
@@ -267,7 +393,9 @@ impl Shelf {
         now: Monotonic,
     ) -> Option<&mut Chunk> {
         let keys = (partition, Offset(0))..=(partition, offset);
-        self.chunks.extract_if(keys.clone(), |_, chunk| chunk.end == offset).for_each(drop);
+        // An unfinished chunk in front of this offset belongs to a reader that is further behind.
+        let is_passed = |chunk: &Chunk| chunk.end == offset && chunk.progress == Progress::Finished;
+        self.chunks.extract_if(keys.clone(), |_, chunk| is_passed(chunk)).for_each(drop);
 
         let mut chunks = self.chunks.range_mut(keys).rev().map(|(_, chunk)| chunk);
         let chunk = chunks.find(|chunk| offset < chunk.end)?;
@@ -277,7 +405,34 @@ impl Shelf {
 }
 
 impl Load {
-    async fn run(self, index: Index) -> Result<Chunk, BucketError> {
+    /// `None` if the offset cannot be loaded now.
+    fn new(
+        cx: &ReadContext<'_, '_>,
+        (partition, from): (PartitionId, Offset),
+        bytes: usize,
+        need: Need,
+    ) -> Option<Self> {
+        let state = cx.partitions.get(partition)?;
+        let transactions = &cx.tail.transactions;
+
+        // Only a restore leaves an open transaction below the local start, and that ends within moments.
+        let limit = state.local_start_announced.min(transactions.stable_end(state));
+        let aborted = transactions
+            .aborted_in(partition)
+            .filter(|range| range.first < limit && range.last >= limit)
+            .map(|range| range.range());
+        (from < limit).then(|| Self {
+            partition,
+            from,
+            limit,
+            next_chunk: None,
+            bytes,
+            need,
+            aborted: aborted.collect(),
+        })
+    }
+
+    async fn run(self, index: Index) -> Result<Option<Chunk>, BucketError> {
         let found = index.find(self.partition, self.from, |_| true).await?;
         let bucket: &Bucket = index.bucket();
         let Some(found) = found else {
@@ -289,9 +444,11 @@ impl Load {
                 load_bytes: 0,
                 used_at,
                 progress: Progress::Unread,
+                read_end: self.from,
+                is_read_on: false,
                 memory,
             };
-            return if bucket.has_lost_objects() { Ok(lost) } else { Err(index.unlisted()) };
+            return if bucket.has_lost_objects() { Ok(Some(lost)) } else { Err(index.unlisted()) };
         };
 
         let mut wanted = vec![found.first()];
@@ -301,13 +458,17 @@ impl Load {
             pack_count += usize::from(extent.pack != previous.pack);
             let is_enough =
                 bytes + extent.bytes as usize > self.bytes || pack_count > LOAD_PACKS_MAX;
-            if is_enough || extent.first >= self.limit {
+            let is_loaded = self.next_chunk.is_some_and(|start| extent.first >= start);
+            if is_enough || is_loaded || extent.first >= self.limit {
                 break;
             }
             bytes += extent.bytes as usize;
             wanted.push((extent, pack));
         }
 
+        if self.need == Need::Optional && !bucket.can_spare(bytes) {
+            return Ok(None);
+        }
         let memory = bucket.reserve_for_read(bytes).await;
         let reads = wanted.iter().map(async |(extent, pack)| {
             match pack.read(bucket, index.folder(), self.partition, extent).await {
@@ -324,25 +485,26 @@ impl Load {
         );
         aborted.sort_by_key(|range| (range.producer, range.last));
 
-        Ok(Chunk {
+        Ok(Some(Chunk {
             extents,
             end,
             aborted,
             load_bytes: self.bytes,
             used_at: Monotonic(0),
             progress: Progress::Unread,
+            read_end: self.from,
+            is_read_on: false,
             memory,
-        })
+        }))
     }
 }
 
 impl Chunk {
-    /// How long the chunk stays after its load, or after its latest read.
-    fn lifetime(&self) -> Nanos {
+    /// The time from which a waiting load may take the chunk's memory.
+    fn grace_end(&self) -> Monotonic {
         match self.progress {
-            _ if !self.memory.is_awaited() => CHUNK_LIFETIME,
-            Progress::Unread | Progress::Begun => CONTENDED_CHUNK_LIFETIME,
-            Progress::Finished => FINISHED_CHUNK_LIFETIME,
+            Progress::Unread | Progress::Begun => self.used_at + UNFINISHED_GRACE,
+            Progress::Finished => self.used_at + FINISHED_GRACE,
         }
     }
 
@@ -388,7 +550,11 @@ impl Chunk {
             return Read::MarkedLost { from: offset, to: self.end };
         }
 
-        if next >= self.end {
+        // A reader that has entered in the middle does not finish the chunk. It was loaded for one that is further behind.
+        if offset <= self.read_end {
+            self.read_end = self.read_end.max(next);
+        }
+        if next.min(self.read_end) >= self.end {
             self.progress = Progress::Finished;
             self.memory.on_dispensable();
         }

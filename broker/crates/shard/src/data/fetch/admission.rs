@@ -1,7 +1,7 @@
 //! The memory of a fetch, which its client's account pays for: the request while it waits, and then its records.
 
 use corelog_api::refusal::OVERLOADED;
-use corelog_api::{Caller, FetchDialect, Refusal};
+use corelog_api::{Caller, FetchDialect, FetchRound, Refusal};
 use corelog_base::account::Use;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX};
@@ -9,7 +9,7 @@ use corelog_log::PartitionBounds;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::Fetch;
 
-use super::{FetchJob, FetchWait, Fetches, READ_BYTES_MIN, bucket, cold};
+use super::{FetchJob, FetchWait, Fetches, READ_BYTES_MIN, cold};
 use crate::Cx;
 use crate::lanes::lane::ReadRole;
 
@@ -37,7 +37,9 @@ impl Fetches {
         cx.hold(loan.bytes());
 
         fetch.wait_max_ms = fetch.wait_max_ms.min(FETCH_WAIT_MS_MAX);
-        fetch.bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
+        let takes_batches = dialect.round() != FetchRound::Ahead;
+        let bytes_max = if takes_batches { FETCH_BYTES_MAX } else { u32::MAX };
+        fetch.bytes_max = fetch.bytes_max.clamp(1, bytes_max);
         // Batches rarely fill a reply to the last byte. Rounded up, since a fetch of 0 bytes would never wait.
         fetch.bytes_min = fetch.bytes_min.min(fetch.bytes_max.div_ceil(2));
 
@@ -54,16 +56,15 @@ impl Fetches {
             range_bytes: 0,
             bytes: 0,
             has_error: false,
-            is_full: false,
+            is_full: !takes_batches,
             is_stale: false,
-            missing_bytes: fetch.bytes_min.into(),
-            is_forced: wait == Nanos(0),
+            missing_bytes: fetch.bytes_min.max(1).into(),
+            is_forced: wait == Nanos(0) || fetch.bytes_min == 0,
             loan,
             _place: place,
             reserve_bytes: None,
             read_bytes: 0,
             cold: cold::ColdReads::default(),
-            bucket: bucket::BucketReads::default(),
             fetch,
             dialect,
         };
@@ -83,6 +84,20 @@ impl FetchJob {
 
         // The size of a batch on the disk shows only when it is read, and one batch can exceed the whole reserve.
         if has_only_reserve && is_cold() { 0 } else { room.saturating_sub(self.bytes) }
+    }
+
+    /// Counts the batches of a read against the budget before they arrive.
+    pub(super) fn reserve_for_read(&mut self, cx: &mut Cx<'_>, bytes: usize) {
+        self.read_bytes += bytes;
+        self.loan.set(self.loan.bytes() + bytes);
+        cx.hold(bytes);
+    }
+
+    /// Ends the reservation. The buffer pool counts the batches from now on.
+    pub(super) fn end_reservation(&mut self, cx: &mut Cx<'_>) {
+        let bytes = std::mem::take(&mut self.read_bytes);
+        self.loan.set(self.loan.bytes() - bytes);
+        cx.release(bytes);
     }
 
     /// The result for a partition whose records have no room. The fetch answers with the records found so far.

@@ -1,66 +1,83 @@
-//! The *cold* partitions of a fetch: those whose next batch is only on the disk.
+//! The *cold* partitions of a fetch: those whose next batch is only on the disk, or only in the bucket.
 //!
-//! A pass takes the batches that the logs have prefetched, and waits for none. At its end each log gets all its cold
-//! partitions at once, and reads them together. A fetch with records of live partitions is answered meanwhile, and its
-//! successor finds the cold batches. Any other fetch waits for the disk, and makes a new pass.
+//! A pass takes the batches that the logs have loaded, and waits for none. At its end each log gets all its cold
+//! partitions at once, and starts *loads* for them. A fetch that has records is answered meanwhile, and its successor finds
+//! the loaded batches. A fetch without records becomes a long poll, which its loads wake as a new record would.
 
+use corelog_api::{FetchDialect, FetchRound};
 use corelog_base::io::jobs::JobId;
-use corelog_log::{ColdFetch, ColdPartition, Log, Prefetch, Read};
+use corelog_log::{ColdFetch, ColdPartition, ColdSource, LoadId, Log, Read};
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use super::bucket::BucketReads;
-use super::{FetchHandler, FetchJob, FetchWait};
+use super::{FetchHandler, FetchJob, PassEnd};
+use crate::lanes::Lanes;
 use crate::lanes::lane::ReadOwner;
+use crate::step::work::cost;
 use crate::{Cx, LaneIndex};
 
-/// Passes in which a fetch starts reads and waits for them. More are needed only if their batches were dropped again.
-const ROUNDS_MAX: u8 = 2;
+/// Attempts after which a fetch reads the disk by itself. Loads fail it so often only if memory is very short.
+const ATTEMPTS_MAX: u8 = 3;
 
 /// The state of a fetch's cold reads.
 #[derive(Debug, Default)]
 pub(super) struct ColdReads {
-    way: Way,
-    /// Bytes that this pass has taken from prefetched batches.
-    prefetched_bytes: usize,
-    /// Passes that have started reads.
-    rounds: u8,
-    /// The fetch is a part of a request, and the part on another shard has found records.
-    has_records_elsewhere: bool,
+    /// A pass has met a cold partition.
+    is_behind: bool,
+    /// The loads that wake the fetch.
+    awaited: Vec<AwaitedLoad>,
+    /// Passes that were made because loaded batches were expected.
+    attempts: u8,
+    /// The fetch waits for no load: another part of its request has records, or the shard needs its memory.
+    is_hurried: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Way {
-    /// The fetch has met no cold partition.
-    #[default]
-    Live,
-    Prefetched,
-    /// Prefetching has brought nothing, for lack of memory. The fetch reads one partition after another.
-    OneByOne,
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct AwaitedLoad {
+    lane: LaneIndex,
+    load: LoadId,
 }
 
-/// The cold partitions of a fetch in one lane.
+/// The cold partitions of a fetch that have one lane and one source.
 struct ColdLane {
     lane: LaneIndex,
+    source: ColdSource,
     partitions: Vec<ColdPartition>,
 }
 
 impl ColdReads {
-    pub fn on_records_elsewhere(&mut self) {
-        self.has_records_elsewhere = true;
+    pub fn hurry(&mut self) {
+        self.is_hurried = true;
     }
 
-    pub fn has_records_elsewhere(&self) -> bool {
-        self.has_records_elsewhere
+    /// Returns whether the fetch runs again now.
+    pub fn on_loaded(&mut self, lane: LaneIndex, load: LoadId) -> bool {
+        self.awaited.retain(|awaited| *awaited != AwaitedLoad { lane, load });
+
+        // Loads from the disk end at about the same time, and one pass then serves them all.
+        if self.awaits_disk() {
+            return false;
+        }
+        if load.source == ColdSource::Disk {
+            self.attempts = self.attempts.saturating_add(1);
+        }
+        true
     }
 
-    /// True if the end of a read may bring the fetch batches.
-    pub fn is_prefetching(&self) -> bool {
-        self.way == Way::Prefetched
+    /// The loads go on, but no longer wake this fetch.
+    #[inline]
+    pub fn leave_loads(&mut self, lanes: &mut Lanes, fetch: JobId) {
+        while let Some(AwaitedLoad { lane, load }) = self.awaited.pop() {
+            lanes[lane].leave_load(load, ReadOwner::Fetch(fetch));
+        }
+    }
+
+    fn awaits_disk(&self) -> bool {
+        self.awaited.iter().any(|awaited| awaited.load.source == ColdSource::Disk)
     }
 }
 
 impl FetchJob {
-    /// Reads the current partition. A cold one that is not prefetched yet has no records in this pass.
+    /// Reads the current partition. `None`: it is cold, and its batches are not loaded yet.
     pub(super) fn read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -68,132 +85,97 @@ impl FetchJob {
         partition: (PartitionId, u32),
         offset: Offset,
         bytes_max: u32,
-    ) -> Read {
-        let io = &mut cx.io();
-        if self.cold.way != Way::OneByOne
-            && let Some(bytes) =
-                log.read_prefetched(io, partition, offset, bytes_max, &mut self.pieces)
-        {
-            self.cold.way = Way::Prefetched;
-            self.cold.prefetched_bytes += bytes as usize;
-            return if bytes > 0 { Read::Ready { bytes } } else { Read::AtEnd };
+    ) -> Option<Read> {
+        let Some(source) = log.cold_source(partition, offset) else {
+            return Some(log.read(&mut cx.io(), partition, offset, bytes_max, &mut self.pieces));
+        };
+        self.cold.is_behind = true;
+
+        let (id, _) = partition;
+        let loaded = log.read_loaded(&mut cx.io(), source, id, offset, bytes_max, &mut self.pieces);
+        if let (ColdSource::Bucket, Some(Read::Ready { bytes })) = (source, loaded) {
+            // A load may serve several accounts, so each pays when it takes its bytes.
+            cx.work.add(cost::bucket_read(bytes.into()));
         }
-        log.read(io, partition, offset, bytes_max, &mut self.pieces)
-    }
 
-    /// Counts the batches of a read against the budget before they arrive.
-    pub(super) fn reserve_for_read(&mut self, cx: &mut Cx<'_>, bytes: usize) {
-        self.read_bytes += bytes;
-        self.loan.set(self.loan.bytes() + bytes);
-        cx.hold(bytes);
-    }
-
-    /// Ends the reservation. The buffer pool counts the batches from now on.
-    pub(super) fn end_reservation(&mut self, cx: &mut Cx<'_>) {
-        let bytes = std::mem::take(&mut self.read_bytes);
-        self.loan.set(self.loan.bytes() - bytes);
-        cx.release(bytes);
-    }
-
-    /// A waiting fetch holds no records, which would pin their buffers. The next pass takes them again.
-    fn drop_records(&mut self, cx: &mut Cx<'_>) {
-        for piece in self.pieces.drain(..) {
-            cx.memory.release(piece.slot);
+        // A read of its own needs neither the index nor room on the shelf, and only such a read reports damage.
+        let needs_own_read = loaded.is_none()
+            && source == ColdSource::Disk
+            && self.dialect.round() == FetchRound::First
+            && (log.take_miss(id, offset) || self.cold.attempts >= ATTEMPTS_MAX);
+        if needs_own_read {
+            return Some(log.read(&mut cx.io(), partition, offset, bytes_max, &mut self.pieces));
         }
-        self.bytes = 0;
-        self.range_bytes = 0;
+        loaded
     }
 
-    pub(super) fn drop_pass(&mut self, cx: &mut Cx<'_>) {
-        self.bucket = BucketReads::default();
-        self.drop_records(cx);
-        self.leave_waiter_lists();
-        self.found.clear();
-        self.has_error = false;
-        self.is_full = false;
+    /// Whether a complete pass is answered, whatever its loads may still bring.
+    fn has_answer(&self, cx: &Cx<'_>, cold_lanes: &[ColdLane]) -> bool {
+        // A client with cold records is behind, so it does not wait for `bytes_min`.
+        let mut partitions = cold_lanes.iter().flat_map(|cold| &cold.partitions);
+        let takes_any_records = self.is_due(cx) || partitions.any(|cold| cold.found_bytes > 0);
+        let bytes_min = if takes_any_records { 1 } else { self.fetch.bytes_min as usize };
+
+        self.bytes >= bytes_min
+            || self.has_error
+            || self.is_full
+            || self.reserve_bytes.is_some()
+            || self.cold.is_hurried
+            || self.dialect.round() != FetchRound::First
+    }
+
+    /// Whether the fetch waits for the bucket although it is due.
+    ///
+    /// A native client that polls would ask again and again until the load has ended. It waits only if it names no other partition,
+    /// and a Kafka client never does: its session may have partitions that this fetch does not name (I29).
+    fn polls_only_the_bucket(&self, cold_lanes: &[ColdLane]) -> bool {
+        let is_polling = self.fetch.wait_max_ms == 0 || self.fetch.bytes_min == 0;
+        is_polling
+            && self.dialect == FetchDialect::Native
+            && partition_count(cold_lanes) == self.fetch.partitions.len()
     }
 }
 
 impl FetchHandler<'_> {
-    /// Starts the reads for the cold partitions of a complete pass. False if the pass is void, and will be made again.
-    pub(super) fn read_cold_partitions(&mut self, cx: &mut Cx<'_>, id: JobId) -> bool {
-        let Some(job) = self.fetches.jobs.get(id).filter(|job| job.cold.is_prefetching()) else {
-            return true;
-        };
-        let cold_lanes = self.cold_lanes(job);
-        let Some(job) = self.fetches.jobs.get_mut(id) else { return true };
-        let prefetched_bytes = std::mem::take(&mut job.cold.prefetched_bytes);
-        if cold_lanes.is_empty() || job.reserve_bytes.is_some() {
-            return true;
+    /// Starts the loads for a complete pass, and decides how it ends. `None` if the fetch has no cold partition.
+    #[inline]
+    pub(super) fn end_cold_pass(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<PassEnd> {
+        let job = self.fetches.jobs.get(id)?;
+        let may_be_cold = job.cold.is_behind || job.dialect.round() == FetchRound::Ahead;
+        if may_be_cold && !self.lifecycle.is_stopping() { self.await_loads(cx, id) } else { None }
+    }
+
+    fn await_loads(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<PassEnd> {
+        let cold_lanes = self.cold_lanes(self.fetches.jobs.get(id)?);
+        if cold_lanes.is_empty() {
+            return None;
         }
 
-        // Each lane gets an equal share, so that the reply has room for all batches that are read.
-        let reply_bytes = job.reply_bytes_max(cx).min(job.fetch.bytes_max as usize);
-        let bytes_max = reply_bytes.div_ceil(cold_lanes.len()) as u32;
-        let room = cx.room_for(&job.loan) / 2 / cold_lanes.len();
-
-        let mut awaited = None;
-        let mut has_started = false;
-        let mut is_overdue = false;
-        for ColdLane { lane, partitions } in &cold_lanes {
-            let log = self.lanes[*lane].log_mut();
-            let answer = log.prefetch(&mut cx.io(), &ColdFetch { partitions, bytes_max, room });
-            let is_lane_overdue = partitions.iter().any(|cold| log.is_overdue(cold.partition));
-            let is_worth_waiting = match answer {
-                Prefetch::Idle => false,
-                Prefetch::Started => job.cold.rounds < ROUNDS_MAX,
-                Prefetch::Reading => job.bytes == 0 || job.cold.rounds < ROUNDS_MAX,
-                Prefetch::Busy => job.bytes == 0 || is_lane_overdue,
-            };
-            awaited = awaited.or(is_worth_waiting.then_some(*lane));
-            has_started |= answer == Prefetch::Started;
-            is_overdue |= is_lane_overdue && partitions.iter().all(|cold| cold.found_bytes == 0);
-        }
-        job.cold.rounds = job.cold.rounds.saturating_add(has_started.into());
-
-        let live_bytes = job.bytes.saturating_sub(prefetched_bytes);
-        let has_live_records =
-            live_bytes >= job.fetch.bytes_min.max(1) as usize || job.cold.has_records_elsewhere;
-        let has_room = !job.is_full && 4 * job.bytes < 3 * reply_bytes;
-
-        if has_room && !has_live_records || is_overdue {
-            if let Some(lane) = awaited {
-                self.lanes[lane].postpone_read(ReadOwner::Fetch(id));
-                if has_started {
-                    job.reserve_for_read(cx, reply_bytes.min(room / 2));
-                }
-
-                // As a long poll, the fetch also wakes for new records of its live partitions.
-                let is_early = cx.now.monotonic < job.deadline && !job.is_forced;
-                let may_poll = is_early
-                    && has_room
-                    && job.fetch.bytes_min > 0
-                    && !has_live_records
-                    && !job.has_error;
-                if may_poll {
-                    job.drop_records(cx);
-                } else {
-                    job.drop_pass(cx);
-                    job.waiting = FetchWait::Disk(lane, None);
-                }
-                return may_poll;
-            }
-            if prefetched_bytes == 0 && !job.is_full {
-                job.cold.way = Way::OneByOne;
-                job.drop_pass(cx);
-                self.fetches.ready.push_back(id);
-                return false;
-            }
+        let job = self.fetches.jobs.get_mut(id)?;
+        let loads = start_loads(cx, self.lanes, job, &cold_lanes);
+        if job.has_answer(cx, &cold_lanes) {
+            return Some(PassEnd::Answer);
         }
 
-        // A client that reads from the disk is behind, so it does not wait for new records.
-        job.is_forced = true;
-        for ColdLane { lane, partitions } in &cold_lanes {
-            self.lanes[*lane]
-                .log_mut()
-                .read_ahead(&mut cx.io(), &ColdFetch { partitions, bytes_max, room });
+        // A load may have ended at once, or between two slices of the pass.
+        if loads.is_empty() {
+            job.cold.attempts = job.cold.attempts.saturating_add(1);
+            return (job.cold.attempts <= ATTEMPTS_MAX).then_some(PassEnd::Repeat);
         }
-        true
+
+        // The deadline bounds the wait for new records and for the bucket. As in Kafka, it does not bound a read of the disk.
+        job.cold.awaited = loads;
+        if job.cold.awaits_disk() {
+            let bytes = job.records_bytes_max(cx).min(cx.room_for(&job.loan) / 4);
+            job.reserve_for_read(cx, bytes);
+        } else if job.is_due(cx) && !job.polls_only_the_bucket(&cold_lanes) {
+            return Some(PassEnd::Answer);
+        }
+
+        for awaited in &job.cold.awaited {
+            self.lanes[awaited.lane].await_load(awaited.load, ReadOwner::Fetch(id));
+        }
+        Some(PassEnd::Wait)
     }
 
     /// Lists the cold partitions of a complete pass, with those for which the reply had no more room.
@@ -206,10 +188,10 @@ impl FetchHandler<'_> {
             }
             let Some(local) = self.partitions.get(wanted.partition) else { continue };
             let lane = local.lane();
-            if !self.lanes[lane].log().is_cold((wanted.partition, local.log_index()), wanted.offset)
-            {
+            let partition = (wanted.partition, local.log_index());
+            let Some(source) = self.lanes[lane].log().cold_source(partition, wanted.offset) else {
                 continue;
-            }
+            };
 
             let cold = ColdPartition {
                 partition: wanted.partition,
@@ -217,11 +199,57 @@ impl FetchHandler<'_> {
                 bytes_max: wanted.bytes_max.clamp(1, job.fetch.bytes_max),
                 found_bytes: found.bytes,
             };
-            match cold_lanes.iter_mut().find(|known| known.lane == lane) {
+            match cold_lanes.iter_mut().find(|known| known.lane == lane && known.source == source) {
                 Some(known) => known.partitions.push(cold),
-                None => cold_lanes.push(ColdLane { lane, partitions: vec![cold] }),
+                None => cold_lanes.push(ColdLane { lane, source, partitions: vec![cold] }),
             }
         }
         cold_lanes
     }
+}
+
+/// Tells each log how far the fetch has come. Returns the loads that bring its next batches.
+fn start_loads(
+    cx: &mut Cx<'_>,
+    lanes: &mut Lanes,
+    job: &FetchJob,
+    cold_lanes: &[ColdLane],
+) -> Vec<AwaitedLoad> {
+    let round = job.dialect.round();
+    let reply_bytes = job.records_bytes_max(cx);
+    let partitions = cold_lanes.iter().flat_map(|cold| &cold.partitions);
+    lanes.on_cold_fetch(cx, partitions.map(|cold| cold.found_bytes as usize).sum());
+
+    // A load needs memory for its blocks too, hence the half.
+    let account_room = if job.reserve_bytes.is_some() { 0 } else { cx.room_for(&job.loan) / 2 };
+    let room = if round == FetchRound::First { account_room } else { 0 };
+
+    // A native fetch predicts the next one. The rounds of a Kafka fetch do not, so the last of them names the next one.
+    let mut ahead_room = 0;
+    if job.dialect == FetchDialect::Native || round == FetchRound::Ahead {
+        for cold in cold_lanes {
+            lanes.make_room_on_shelves(cx, cold.source);
+        }
+        ahead_room = lanes.read_ahead_room(cx).min(account_room);
+    }
+
+    let count = partition_count(cold_lanes);
+    let mut loads = Vec::new();
+    for &ColdLane { lane, source, ref partitions } in cold_lanes {
+        let share_of = |bytes: usize| (bytes * partitions.len()).div_ceil(count);
+        let fetch = ColdFetch {
+            partitions,
+            bytes_max: share_of(reply_bytes),
+            room: share_of(room),
+            ahead_room: share_of(ahead_room),
+            is_sequential: round == FetchRound::Ahead,
+        };
+        let started = lanes[lane].log_mut().load(&mut cx.io(), source, &fetch);
+        loads.extend(started.into_iter().map(|load| AwaitedLoad { lane, load }));
+    }
+    loads
+}
+
+fn partition_count(cold_lanes: &[ColdLane]) -> usize {
+    cold_lanes.iter().map(|cold| cold.partitions.len()).sum()
 }

@@ -1,21 +1,20 @@
 //! Fetch requests: return stored entries from the log, without a copy.
 //!
-//! A fetch makes a pass over its partitions and reads each from its log. `cold.rs` reads those that need the disk
-//! together. If one needs a read of its own, the pass resumes when the data is there. `bucket.rs` has those in the bucket.
+//! A fetch makes a pass over its partitions and reads each from its log. `cold.rs` has those whose batches must
+//! be loaded from the disk or the bucket. In the rare case that one needs a read of its own, the pass resumes after that read.
 //! `slices.rs` spreads a pass over thousands of partitions over several turns.
 //!
 //! If the pass found less than `bytes_min`, the fetch becomes a long poll: it is on the waiter
-//! list of each partition, and costs nothing until one of them grows or the deadline passes.
+//! list of each partition, and costs nothing until one of them grows, a load has batches, or the deadline passes.
 //!
 //! ```text
 //!       start ─▶ run_fetch ─▶ end_pass ─▶ finish_fetch
-//!                  ▲  │ disk     │ too little
+//!                  ▲  │ own read │ too little
 //!                  │  ▼          ▼
-//!              on_fetch_read   wake_waiters / force_complete_fetch ─▶ run_fetch
+//!              on_fetch_read   wake_waiters / on_loaded / force_complete_fetch ─▶ run_fetch
 //! ```
 
 mod admission;
-mod bucket;
 mod cold;
 mod committed;
 mod slices;
@@ -57,10 +56,18 @@ const CONTROL_BYTES: usize = 256;
 enum FetchWait {
     /// Nothing: runs in this step or the next turn.
     No,
-    /// For the disk. `None`: the log had too many reads in flight and has to be asked again.
+    /// For a read of its own. `None`: the log had too many reads in flight and has to be asked again.
     Disk(LaneIndex, Option<ReadId>),
-    /// For new records: a long poll.
-    Commit,
+    /// For new or loaded records: a long poll.
+    Records,
+}
+
+/// The decision at the end of a pass.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum PassEnd {
+    Answer,
+    Wait,
+    Repeat,
 }
 
 #[derive(Debug)]
@@ -97,7 +104,6 @@ struct FetchJob {
     /// Part of the loan: upper bound for the read in flight.
     read_bytes: usize,
     cold: cold::ColdReads,
-    bucket: bucket::BucketReads,
 }
 
 /// Fetches in flight on this shard.
@@ -117,10 +123,23 @@ impl FetchJob {
         self.dialect.reply_bytes_max(cx.config.frame_bytes_max)
     }
 
+    /// The bytes of records that the client asks for, and that its protocol can carry.
+    fn records_bytes_max(&self, cx: &Cx<'_>) -> usize {
+        match self.dialect {
+            FetchDialect::Native => self.reply_bytes_max(cx).min(self.fetch.bytes_max as usize),
+            FetchDialect::Kafka { .. } => self.fetch.bytes_max as usize,
+        }
+    }
+
+    /// Whether the fetch waits for no further commit.
+    fn is_due(&self, cx: &Cx<'_>) -> bool {
+        self.is_forced || self.deadline <= cx.now.monotonic
+    }
+
     /// Whether this lane's leader sends the reader to a follower in the reader's rack. A reader that a follower refuses
     /// comes back to the leader, so only a follower that has kept up for a while is named.
     fn has_closer_follower(&self, cx: &Cx<'_>, lane: &Lane, partition: PartitionId) -> bool {
-        let FetchDialect::Kafka { rack: Some(rack) } = &self.dialect else { return false };
+        let FetchDialect::Kafka { rack: Some(rack), .. } = &self.dialect else { return false };
         let follower = cx.view.follower_node_in_rack(partition, rack);
         lane.leader()
             .zip(follower)
@@ -135,7 +154,7 @@ impl FetchJob {
     fn leave_waiter_lists(&mut self) {
         self.wait_number = self.wait_number.wrapping_add(1);
         self.awaited_count = 0;
-        self.missing_bytes = self.fetch.bytes_min.into();
+        self.missing_bytes = self.fetch.bytes_min.max(1).into();
     }
 }
 
@@ -199,15 +218,17 @@ impl FetchHandler<'_> {
         let job = self.fetches.jobs.get_mut(id)?;
         match job.waiting {
             FetchWait::Disk(..) => return None,
-            FetchWait::Commit => self.fetches.unpark(id),
+            FetchWait::Records => self.fetches.unpark(id),
             FetchWait::No => {}
         }
-        self.fetches.jobs.get_mut(id)?.end_reservation(cx);
+        let job = self.fetches.jobs.get_mut(id)?;
+        job.end_reservation(cx);
+        job.cold.leave_loads(self.lanes, id);
 
         for visited_count in 0.. {
             let job = self.fetches.jobs.get(id)?;
             let Some(&wanted) = job.fetch.partitions.get(job.found.len()) else { break };
-            if job.is_slice_over(visited_count) {
+            if visited_count >= slices::SLICE_PARTITIONS {
                 self.yield_pass(cx, id);
                 return None;
             }
@@ -225,9 +246,7 @@ impl FetchHandler<'_> {
                 },
             }
         }
-        if self.read_cold_partitions(cx, id) && self.await_bucket(cx, id) {
-            self.end_pass(cx, id);
-        }
+        self.end_pass(cx, id);
         None
     }
 
@@ -279,9 +298,7 @@ impl FetchHandler<'_> {
         let mut bytes_max = wanted.bytes_max.clamp(1, room_in_reply.max(1) as u32);
         if wanted.offset < bounds.committed_end {
             let (log, partition) = (self.lanes[lane].log(), (wanted.partition, log_index));
-            let is_cold = || {
-                log.is_cold(partition, wanted.offset) || log.is_in_bucket(partition, wanted.offset)
-            };
+            let is_cold = || log.cold_source(partition, wanted.offset).is_some();
             let room = job.room_for_read(cx, is_cold);
             if room == 0 {
                 return Some(ReadPlan::Skip(job.without_room(bounds)));
@@ -305,23 +322,10 @@ impl FetchHandler<'_> {
         let target = &mut self.lanes[lane];
         let first_piece = job.pieces.len();
         let partition = (wanted.partition, log_index);
-        let mut read = job.read(cx, target.log_mut(), partition, wanted.offset, bytes_max);
-        if target.log().is_in_bucket(partition, wanted.offset) {
-            // A client that reads from the bucket is behind, so it does not wait for new records.
-            if let Read::Ready { bytes } = read {
-                // A load may serve several accounts, so each pays when it takes its bytes.
-                cx.work.add(cost::bucket_read(bytes.into()));
-                job.is_forced = true;
-                job.bucket.on_batches();
-            }
-            if matches!(read, Read::Busy) {
-                job.bucket.on_loading(
-                    lane,
-                    target.log().has_missed_load(wanted.partition, wanted.offset),
-                );
-                read = Read::AtEnd;
-            }
-        }
+        let Some(read) = job.read(cx, target.log_mut(), partition, wanted.offset, bytes_max) else {
+            self.add_result(id, wanted.partition, Ok(bounds), 0, None);
+            return Some(ReadStep::Done);
+        };
 
         match read {
             Read::Waiting(read) => {
@@ -437,7 +441,9 @@ impl FetchHandler<'_> {
                 let code = code_for(role, ErrorCode::StorageUnavailable);
                 self.add_error(id, partition, code, bounds, None);
             }
-            Read::Waiting(_) | Read::Busy => unreachable!("handled where the lane is known"),
+            Read::Waiting(_) | Read::Loading(_) | Read::Busy => {
+                unreachable!("handled where the lane is known")
+            }
         }
         None
     }
@@ -505,16 +511,15 @@ impl FetchHandler<'_> {
 
     /// The pass is complete: answers the client, or starts a long poll.
     fn end_pass(&mut self, cx: &mut Cx<'_>, id: JobId) {
-        let now = cx.now.monotonic;
-        let is_stopping = self.lifecycle.is_stopping();
+        let cold_end = self.end_cold_pass(cx, id);
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
         let is_enough = job.bytes >= job.fetch.bytes_min as usize
             || job.has_error
             || job.is_full
-            || job.is_forced
-            || is_stopping
-            || job.deadline <= now;
-        if is_enough {
+            || job.is_due(cx)
+            || self.lifecycle.is_stopping();
+        let end = cold_end.unwrap_or(if is_enough { PassEnd::Answer } else { PassEnd::Wait });
+        if end == PassEnd::Answer {
             return self.finish_fetch(cx, id);
         }
 
@@ -537,15 +542,17 @@ impl FetchHandler<'_> {
         job.range_bytes = 0;
         job.is_stale = false;
         job.found.clear();
-        if grew || job.missing_bytes == 0 {
+        if end == PassEnd::Repeat || grew || job.missing_bytes == 0 {
             job.leave_waiter_lists();
             self.fetches.ready.push_back(id);
             return;
         }
 
         cx.counters.fetch_waits += 1;
-        job.waiting = FetchWait::Commit;
-        self.fetches.deadlines.insert((job.deadline, id));
+        job.waiting = FetchWait::Records;
+        if !job.is_due(cx) {
+            self.fetches.deadlines.insert((job.deadline, id));
+        }
         let count = job.fetch.partitions.len();
         self.enter_waiter_lists(id, count);
     }
@@ -650,8 +657,9 @@ impl FetchHandler<'_> {
     /// Releases everything that the fetch holds.
     fn abandon_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
+        job.cold.leave_loads(self.lanes, id);
         match job.waiting {
-            FetchWait::Commit => self.fetches.unpark(id),
+            FetchWait::Records => self.fetches.unpark(id),
             FetchWait::Disk(lane, Some(read)) => self.lanes[lane].cancel_read(read),
             FetchWait::Disk(_, None) | FetchWait::No => {}
         }

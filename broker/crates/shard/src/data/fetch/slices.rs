@@ -6,20 +6,12 @@
 use corelog_base::io::jobs::JobId;
 use corelog_base::limits::SLICE_WORK;
 
-use super::{FetchHandler, FetchJob};
+use super::FetchHandler;
 use crate::Cx;
 use crate::step::work::cost;
 
-const SLICE_PARTITIONS: u64 = SLICE_WORK / cost::PARTITION;
-
-impl FetchJob {
-    /// Whether the pass yields after it has visited so many partitions in this turn.
-    #[inline]
-    pub(super) fn is_slice_over(&self, visited_count: u64) -> bool {
-        // Only the end of a pass awaits prefetches and loads. It would miss one that has ended between two slices.
-        visited_count >= SLICE_PARTITIONS && !self.cold.is_prefetching() && !self.bucket.has_loads()
-    }
-}
+/// A pass yields after it has visited so many partitions in one turn.
+pub(super) const SLICE_PARTITIONS: u64 = SLICE_WORK / cost::PARTITION;
 
 impl FetchHandler<'_> {
     /// Queues a fetch for the next slice of its pass.
@@ -29,13 +21,10 @@ impl FetchHandler<'_> {
         // Other fetches of the account run meanwhile, and must not take the room of the records found so far.
         job.reserve_for_read(cx, job.bytes);
 
-        let may_wait = !job.is_forced && job.bytes < job.fetch.bytes_min as usize;
-        if may_wait {
+        // Even a fetch that is due may come to wait, for a load.
+        if job.bytes < job.fetch.bytes_min.max(1) as usize {
             let count = job.found.len();
             self.enter_waiter_lists(id, count);
-        } else {
-            // This slice enters no waiter lists. If a cold partition later makes the fetch a long poll, it must repeat its pass.
-            job.is_stale = true;
         }
         self.fetches.ready.push_back(id);
     }

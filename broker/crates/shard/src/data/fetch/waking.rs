@@ -1,11 +1,13 @@
-//! Ends the waits of fetches: when a partition grows, at a deadline, or when the log can take another read.
+//! Ends the waits of fetches: when a partition grows, when a load has batches, at a deadline, or when the log can take another read.
 
 use corelog_api::Callers;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::Monotonic;
+use corelog_log::LoadId;
 use corelog_protocol::ids::PartitionId;
 
 use super::{FetchWait, Fetches};
+use crate::LaneIndex;
 use crate::lanes::partitions::{Partitions, Waiter};
 
 impl Fetches {
@@ -41,7 +43,7 @@ impl Fetches {
             let Some(job) = job.filter(|job| job.missing_bytes > 0) else { return false };
             job.missing_bytes = job.missing_bytes.saturating_sub(u64::from(bytes));
             // A fetch within a pass finds this at the end of the pass.
-            if job.missing_bytes == 0 && job.waiting == FetchWait::Commit {
+            if job.missing_bytes == 0 && job.waiting == FetchWait::Records {
                 ready.push_back(waiter.fetch);
             }
             job.missing_bytes > 0
@@ -61,7 +63,7 @@ impl Fetches {
     fn force_complete_fetch(&mut self, id: JobId) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         job.is_forced = true;
-        if job.waiting == FetchWait::Commit {
+        if job.waiting == FetchWait::Records {
             self.ready.push_back(id);
         }
     }
@@ -70,9 +72,8 @@ impl Fetches {
     pub fn force_complete_for(&mut self, callers: Callers) {
         for id in self.by_caller.jobs_of(callers) {
             if let Some(job) = self.jobs.get_mut(id) {
-                job.cold.on_records_elsewhere();
+                job.cold.hurry();
             }
-            self.retry_fetch(id);
             self.force_complete_fetch(id);
         }
     }
@@ -99,15 +100,19 @@ impl Fetches {
         }
     }
 
-    /// The log has capacity for a read that it refused before, or has prefetched batches.
+    /// The log has capacity for a read that it refused before.
     pub(crate) fn retry_fetch(&mut self, id: JobId) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         if matches!(job.waiting, FetchWait::Disk(_, None)) {
             job.waiting = FetchWait::No;
             self.ready.push_back(id);
-        } else if job.waiting == FetchWait::Commit
-            && (job.cold.is_prefetching() || job.bucket.is_waiting())
-        {
+        }
+    }
+
+    /// A load for which this fetch waits has batches, or has ended.
+    pub(crate) fn on_loaded(&mut self, id: JobId, lane: LaneIndex, load: LoadId) {
+        let Some(job) = self.jobs.get_mut(id) else { return };
+        if job.waiting == FetchWait::Records && job.cold.on_loaded(lane, load) {
             self.unpark(id);
             self.ready.push_back(id);
         }

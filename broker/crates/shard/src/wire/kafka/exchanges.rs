@@ -193,8 +193,9 @@ impl ExchangeRunner<'_> {
 
                 // The records of a share fetch are copied twice: into a batch, and into the response.
                 let field_bytes = response.bytes.len().saturating_sub(response.record_bytes);
-                let copied_bytes = batch_bytes + 2 * response.record_bytes as u64;
+                let copied_bytes = 2 * response.record_bytes as u64;
                 cx.work.add(cost::message(field_bytes) + cost::copy(copied_bytes));
+                cx.work.add(cost::queued_batches(response.batches.len(), batch_bytes));
                 send_response(cx, self.sessions, conn, &response);
             }
             Progress::Disconnect(reason) => {

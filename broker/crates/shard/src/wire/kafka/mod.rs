@@ -33,6 +33,8 @@ pub(super) const START_BYTES: usize = LENGTH_BYTES + 2;
 
 /// A stored batch up to this size is copied into the response. One system call sends only 64 pieces.
 const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
+/// Beyond so many bytes of such batches, the copy costs more than the further system calls.
+const COPIED_BYTES_MAX: u32 = 1 << 20;
 
 const NO_ROOM: &str =
     "its share of the shard's memory has no room for the request: see `corelog clients`";
@@ -78,6 +80,11 @@ impl KafkaSession {
 
     pub(super) fn session_bytes(&self) -> usize {
         self.session_bytes
+    }
+
+    /// Bytes of the batches that a Fetch has collected for its response so far.
+    pub(super) fn fetched_bytes(&self) -> usize {
+        self.exchange.as_ref().map_or(0, Exchange::fetched_bytes)
     }
 
     pub(super) fn list_bytes(&self) -> usize {
@@ -177,7 +184,7 @@ fn send_response(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn, response:
     // One commit can answer hundreds of fetches in a step. They were admitted before any of them had its copy.
     let lens = response.batches.iter().map(|(_, batch)| batch.len);
     let copied_bytes: u32 = lens.filter(|len| *len <= COPIED_BATCH_BYTES_MAX).sum();
-    let may_copy = copied_bytes > 0
+    let may_copy = (1..=COPIED_BYTES_MAX).contains(&copied_bytes)
         && cx.room_below(Line::Shares) > copied_bytes as usize + cx.config.memory_bytes / 8;
     let Some(outgoing) = sessions.outgoing(cx, conn) else { return };
     let mut gathered = Vec::new();

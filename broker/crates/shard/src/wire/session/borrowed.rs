@@ -124,7 +124,7 @@ impl Session {
         let mut reply_bytes = self.unread_bytes();
         if let Some(kafka) = &self.kafka {
             request_bytes += kafka.held_bytes() - kafka.session_bytes();
-            reply_bytes = reply_bytes.saturating_sub(kafka.list_bytes());
+            reply_bytes = reply_bytes.saturating_sub(kafka.list_bytes()) + kafka.fetched_bytes();
             self.borrowed.sessions.set(kafka.session_bytes());
         }
         self.borrowed.requests.set(request_bytes);

@@ -74,3 +74,15 @@ fn slow_consumer_with_a_live_partition_still_gets_its_cold_one() {
     world.pass(Nanos::from_secs(3));
     assert_eq!(counts(&world.call(client, 2, &fetch)), [3, 1]);
 }
+
+#[test]
+fn fetch_that_waits_for_a_load_makes_no_pass_for_the_loads_of_others() {
+    let (mut world, client, partitions) = restarted(40, 2);
+    world.is_disk_held = true;
+    for partition in &partitions {
+        world.ask(client, 1, &fetch_of(&[(*partition, 0)], 500, 1));
+    }
+    world.release_disk();
+    assert_eq!(world.take(client).iter().flat_map(counts).collect::<Vec<_>>(), [2; 40]);
+    assert_eq!(world.counter(0, "fetch_waits"), 40);
+}

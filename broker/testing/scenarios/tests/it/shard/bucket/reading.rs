@@ -5,16 +5,18 @@ use std::rc::Rc;
 
 use corelog_base::io::bucket::BucketOrder;
 use corelog_base::io::time::Nanos;
+use corelog_kafka::KafkaError;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     Fetch, FetchReply, OffsetSearch, OffsetsQuery, TopicCreateReply, TopicSettings,
 };
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::bucket::unavailable;
-use corelog_sim::scene::{batch, produce, topic_create};
+use corelog_sim::scene::{batch, kafka_fetch, produce, topic_create};
 
 use super::scene::{EVICTION, FAILOVER, MOMENT, SEGMENT_FILLERS, Scene, attachment};
 use crate::shard::data::{fetch_of, records};
+use crate::shard::fetch_sessions::{Consumer, contents};
 use crate::shard::transactions::reader::{FILLER_BYTES, fetch_committed};
 
 /// Packs that fill a catalog.
@@ -400,23 +402,56 @@ fn slow_consumer_with_a_live_partition_still_gets_its_evicted_one() {
     assert_eq!([has_cold_records(&mut scene), has_cold_records(&mut scene)], [false, true]);
 }
 
-#[test]
-fn consumer_that_has_missed_one_load_gets_its_other_evicted_partition_at_once() {
-    let mut scene = Scene::with_bucket();
-    let missed = scene.partitions[1];
-    let [loaded, live] = ["loaded", "live"].map(|name| scene.create(&topic_create(name, 3))[1]);
-    scene.produce(loaded, "old");
-    scene.evict(missed);
-    scene.produce(live, "live");
+/// Kafka's index of a partition in its topic.
+fn index_of(scene: &Scene, partition: PartitionId) -> i32 {
+    let topic = scene.cluster.shard(1).view().state().topic_of(partition).unwrap();
+    topic.partitions().position(|(id, _)| id == partition).unwrap() as i32
+}
 
-    scene.call(live, &fetch_of(&[(missed, 0), (live, 0)], 500, 1)).unwrap();
-    scene.pass(Nanos::from_secs(60));
-    scene.call(live, &fetch_of(&[(loaded, 0)], 500, 1)).unwrap();
+#[test]
+fn silent_bucket_delays_no_live_record_of_a_session_and_the_load_wakes_it() {
+    let (mut scene, cold) = evicted();
+    let live = scene.create(&topic_create("orders", 3))[1];
+    let [cold_index, live_index] = [cold, live].map(|partition| index_of(&scene, partition));
+    let mut full = kafka_fetch("t", cold_index, 0);
+    full.topics.extend(kafka_fetch("orders", live_index, 0).topics);
 
     hold_orders(&mut scene, 1);
-    let reply = scene.cluster.call(1, &fetch_of(&[(missed, 0), (loaded, 0)], 500, 1), Nanos(0));
-    let counts: Vec<_> = records(&reply).iter().map(|(_, records)| records.len()).collect();
-    assert_eq!(counts, [0, 1]);
+    let client = scene.cluster.world(1).connect_kafka(0);
+    let mut consumer = Consumer::open(scene.cluster.world(1), client, full);
+    for offset in 0..3 {
+        consumer.ask(scene.cluster.world(1), &[(live_index, offset)]);
+        scene.pass(MOMENT);
+        assert!(consumer.take(scene.cluster.world(1)).is_none());
+        scene.produce(live, "live");
+        assert_eq!(
+            contents(&consumer.take(scene.cluster.world(1)).unwrap()),
+            [(live_index, Ok(1))]
+        );
+    }
+
+    consumer.ask(scene.cluster.world(1), &[(live_index, 3)]);
+    release_orders(&mut scene, 1);
+    let response = consumer.take(scene.cluster.world(1)).unwrap();
+    assert!(matches!(contents(&response)[..], [(index, Ok(1..))] if index == cold_index));
+}
+
+#[test]
+fn kafka_go_gets_an_error_that_it_retries_while_the_bucket_is_down() {
+    let (mut scene, cold) = evicted();
+    let index = index_of(&scene, cold);
+    let mut request = kafka_fetch("t", index, 0);
+    request.min_bytes = 1;
+    request.max_wait_ms = 500;
+
+    scene.set_bucket_down(true);
+    let world = scene.cluster.world(1);
+    let client = world.connect_kafka(0);
+    for (version, error) in
+        [(10, KafkaError::NOT_LEADER_OR_FOLLOWER), (12, KafkaError::KAFKA_STORAGE_ERROR)]
+    {
+        assert_eq!(contents(&world.kafka_call(client, version, &request)), [(index, Err(error))]);
+    }
 }
 
 #[test]

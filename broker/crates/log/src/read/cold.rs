@@ -1,0 +1,35 @@
+//! A fetch as a log sees it: the partitions whose next batch must be loaded, from the disk or from the bucket.
+
+use corelog_protocol::ids::{Offset, PartitionId};
+
+use crate::state::partitions::Partition;
+
+/// The cold partitions of a fetch that have one lane and one source, after a pass of that fetch.
+#[derive(Debug)]
+pub struct ColdFetch<'a> {
+    /// In the order of the request.
+    pub partitions: &'a [ColdPartition],
+    /// Their share of the reply.
+    pub bytes_max: usize,
+    /// Bytes that may be loaded for this fetch itself.
+    pub room: usize,
+    /// Bytes that may be loaded for the consumer's next fetches.
+    pub ahead_room: usize,
+    /// The consumer is known to read on. Otherwise the log reads ahead only if the fetch continues an earlier one.
+    pub is_sequential: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ColdPartition {
+    pub partition: PartitionId,
+    pub offset: Offset,
+    pub bytes_max: u32,
+    /// Bytes that the fetch has got, and will send.
+    pub found_bytes: u32,
+}
+
+/// True if the batch with this offset is readable, but only from the disk.
+pub fn is_only_on_disk(partition: &Partition, offset: Offset) -> bool {
+    partition.cached.front().is_none_or(|oldest| offset < oldest.base)
+        && (partition.disk_start()..partition.committed_end).contains(&offset)
+}

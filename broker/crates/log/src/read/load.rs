@@ -1,0 +1,305 @@
+//! A *load* brings the next batches of one consumer from the disk to the shelf. It makes one gather after another, in the
+//! order of the lane, and goes on after its fetch is answered. `loads.rs` decides on its size, and gives it turns.
+
+use corelog_protocol::ids::{Offset, PartitionId};
+
+use super::gather::Gathered;
+use super::place::{ReadableSegment, locate_want};
+use super::plan::{Limits, Stop, TOGETHER_BYTES, Want};
+use super::shelf::{Shelf, Stock};
+use super::{ReadContext, is_only_on_disk};
+use crate::step::LoadId;
+use crate::store::segments::Segments;
+
+/// A point that is read alone wastes about one block. From this average size on, that is less than a tenth.
+const LARGE_POINT_BYTES: u64 = 40 << 10;
+/// Disk orders after which a load wakes its readers, although it has not brought much.
+const ORDERS_PER_WAKE: usize = 32;
+
+#[derive(Debug)]
+pub struct Load {
+    id: LoadId,
+    /// The partitions that need further batches. Sorted, each partition once.
+    positions: Vec<Position>,
+    /// Includes the bytes of the gather in flight.
+    bytes_left: usize,
+    /// The load goes from this segment to the newest one, and then turns to the older ones.
+    first_sequence: u64,
+    barrier: Option<Barrier>,
+    running: Option<Running>,
+    /// Disk orders since the readers were last woken.
+    order_count: usize,
+}
+
+/// How far a partition is loaded.
+#[derive(Debug)]
+pub struct Position {
+    partition: PartitionId,
+    stock: Stock,
+    stock_bytes_max: usize,
+    /// The segment with the batch behind the stock, when that was last looked up.
+    sequence: u64,
+}
+
+/// The place in the lane in front of which partitions wait for a full one. It may lie beyond its segment.
+#[derive(Clone, Copy, Debug)]
+struct Barrier {
+    sequence: u64,
+    position: u64,
+}
+
+/// The gather in flight.
+#[derive(Clone, Copy, Debug)]
+struct Running {
+    sequence: u64,
+    bytes_max: usize,
+    /// A later fetch has replaced the positions for which it was planned.
+    is_outdated: bool,
+}
+
+pub struct NextGather {
+    pub segment: ReadableSegment,
+    pub wants: Vec<Want>,
+    pub limits: Limits,
+}
+
+impl Position {
+    pub fn new(partition: PartitionId, stock: Stock, stock_bytes_max: usize) -> Self {
+        Self { partition, stock, stock_bytes_max, sequence: 0 }
+    }
+
+    /// Moves behind the batches that the shelf has got, and finds the next one. `None` if no load can bring that.
+    fn advance(
+        &mut self,
+        cx: &ReadContext<'_, '_>,
+        shelf: &mut Shelf,
+    ) -> Option<(ReadableSegment, Want)> {
+        let Stock { end, bytes } = shelf.stock(self.partition, self.stock.end);
+        self.stock = Stock { end, bytes: self.stock.bytes + bytes };
+
+        let partition = cx.partitions.get(self.partition)?;
+        if !is_only_on_disk(partition, end) || shelf.has_miss(self.partition, end) {
+            return None;
+        }
+        let Ok((segment, mut want)) = locate_want(cx, partition, end, 0) else {
+            shelf.add_miss(self.partition, end);
+            return None;
+        };
+
+        // No fetch would look on the shelf for the batches of the tail cache.
+        if let Some(oldest) =
+            partition.cached.front().filter(|oldest| oldest.base > want.offsets.start)
+        {
+            want.offsets.end = want.offsets.end.min(oldest.base);
+        }
+        self.sequence = segment.sequence;
+        Some((segment, want))
+    }
+}
+
+impl Load {
+    /// `positions`: in the order in which the consumer needs them.
+    pub fn new(
+        cx: &ReadContext<'_, '_>,
+        shelf: &mut Shelf,
+        id: LoadId,
+        mut positions: Vec<Position>,
+        bytes: usize,
+    ) -> Self {
+        positions.retain_mut(|position| position.advance(cx, shelf).is_some());
+        let first_sequence = first_sequence(cx.segments, &positions);
+        positions.sort_by_key(|position| position.partition);
+        positions.dedup_by_key(|position| position.partition);
+        Self {
+            id,
+            positions,
+            bytes_left: bytes,
+            first_sequence,
+            barrier: None,
+            running: None,
+            order_count: 0,
+        }
+    }
+
+    pub fn id(&self) -> LoadId {
+        self.id
+    }
+
+    pub fn bytes_left(&self) -> usize {
+        self.bytes_left
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.bytes_left == 0 || self.positions.is_empty()
+    }
+
+    /// Whether both loads need the same batch next, and so are probably for the same consumer.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        other.positions.iter().any(|other| self.end_of(other.partition) == Some(other.stock.end))
+    }
+
+    fn end_of(&self, partition: PartitionId) -> Option<Offset> {
+        let at = self.positions.binary_search_by_key(&partition, |position| position.partition);
+        Some(self.positions[at.ok()?].stock.end)
+    }
+
+    /// Goes on with the partitions of the consumer's latest fetch. Two loads would read the same blocks.
+    pub fn take_over(&mut self, later: Self) {
+        self.positions = later.positions;
+        self.first_sequence = later.first_sequence;
+        self.bytes_left = self.bytes_left.max(later.bytes_left);
+        self.barrier = None;
+        if let Some(running) = &mut self.running {
+            running.is_outdated = true;
+        }
+    }
+
+    /// Starts no further gather.
+    pub fn stop(&mut self) {
+        self.bytes_left = 0;
+    }
+
+    /// Returns a gather of at most `bytes_max`, which the caller must start. `None` if the load is complete.
+    pub fn next_gather(
+        &mut self,
+        cx: &ReadContext<'_, '_>,
+        shelf: &mut Shelf,
+        bytes_max: usize,
+    ) -> Option<NextGather> {
+        if self.is_complete() {
+            return None;
+        }
+        let (segment, mut wants) = self.next_wants(cx, shelf)?;
+
+        let stored_bytes: u64 = wants.iter().map(|want| want.part_bytes).sum();
+        let point_count: u64 = wants.iter().map(|want| u64::from(want.point_count)).sum();
+        let keeps_together = stored_bytes < point_count * LARGE_POINT_BYTES;
+
+        // If the first full partition stops all others, it needs some slack. Otherwise most would stay below their limits.
+        let slack = if keeps_together { 2 } else { 1 };
+        let positions =
+            self.positions.iter().filter(|position| position.sequence == segment.sequence);
+        for (want, position) in wants.iter_mut().zip(positions) {
+            let room = (slack * position.stock_bytes_max).saturating_sub(position.stock.bytes);
+            want.bytes_max = u32::try_from(room).unwrap_or(u32::MAX);
+        }
+
+        // Two gathers read the blocks between them twice. Equal sizes avoid a tiny last one.
+        let bytes_max = self.bytes_left.div_ceil(self.bytes_left.div_ceil(bytes_max));
+        self.running = Some(Running { sequence: segment.sequence, bytes_max, is_outdated: false });
+
+        let barrier =
+            self.barrier.map_or(0, |barrier| barrier.position_in(cx.segments, segment.sequence));
+        let limits = Limits { bytes_max: bytes_max as u32, keeps_together, barrier };
+        Some(NextGather { segment, wants, limits })
+    }
+
+    /// Returns the next segment, and a want for each position in it.
+    fn next_wants(
+        &mut self,
+        cx: &ReadContext<'_, '_>,
+        shelf: &mut Shelf,
+    ) -> Option<(ReadableSegment, Vec<Want>)> {
+        // The loop repeats only if the cleaner or another load has moved all positions out of that segment.
+        loop {
+            let sequences = self.positions.iter().map(|position| position.sequence);
+            let sequence =
+                sequences.min_by_key(|sequence| sequence.wrapping_sub(self.first_sequence))?;
+
+            let mut found_segment = None;
+            let mut wants = Vec::new();
+            self.positions.retain_mut(|position| {
+                if position.sequence != sequence {
+                    return true;
+                }
+                let Some((segment, want)) = position.advance(cx, shelf) else { return false };
+                if segment.sequence == sequence {
+                    found_segment = Some(segment);
+                    wants.push(want);
+                }
+                true
+            });
+            if let Some(segment) = found_segment {
+                return Some((segment, wants));
+            }
+        }
+    }
+
+    /// Puts the batches of the gather on the shelf. Returns whether the load's readers should look there now.
+    pub fn on_gathered(
+        &mut self,
+        cx: &ReadContext<'_, '_>,
+        shelf: &mut Shelf,
+        gathered: Gathered,
+    ) -> bool {
+        let Running { sequence, bytes_max, is_outdated } =
+            self.running.take().expect("a load has one gather at a time");
+        let Gathered { found, output, stop, order_count } = gathered;
+        let bytes: usize = found.iter().map(|batches| batches.bytes as usize).sum();
+        shelf.put(cx.io.now.monotonic, sequence, found, output);
+
+        // A full gather counts with its limit. That also bounds the work of a load for sparse partitions.
+        let counted_bytes = if stop == Stop::Full { bytes.max(bytes_max) } else { bytes };
+        self.bytes_left = self.bytes_left.saturating_sub(counted_bytes);
+
+        // If the gather had room left, the partitions that remain in its segment are full, or wait for a full one.
+        let mut is_segment_done = false;
+        if let Stop::Exhausted { barrier } = stop
+            && !is_outdated
+        {
+            is_segment_done = true;
+            self.barrier = Some(Barrier { sequence, position: barrier });
+        }
+        self.positions.retain_mut(|position| {
+            if position.sequence != sequence {
+                return true;
+            }
+            let has_more = position.advance(cx, shelf).is_some();
+            has_more && !(is_segment_done && position.sequence == sequence)
+        });
+
+        self.order_count += order_count;
+        let wakes = stop == Stop::Full || self.order_count >= ORDERS_PER_WAKE;
+        if wakes {
+            self.order_count = 0;
+        }
+        wakes
+    }
+}
+
+impl Barrier {
+    /// The same place, counted from the start of another segment. 0 if it does not reach into that segment.
+    fn position_in(self, segments: &Segments, sequence: u64) -> u64 {
+        if self.position == 0 || sequence < self.sequence {
+            return 0;
+        }
+        self.position.saturating_sub(bytes_between(segments, self.sequence, sequence))
+    }
+}
+
+/// The first position chooses the segment, so none starves. But the partitions that are a little further behind catch up
+/// first. Otherwise they would need the same blocks again, a little later.
+fn first_sequence(segments: &Segments, positions: &[Position]) -> u64 {
+    let Some(chosen) = positions.first().map(|position| position.sequence) else { return 0 };
+    let mut first = chosen;
+    let mut distance = 0;
+    for sealed in segments.sealed().iter().rev().skip_while(|sealed| sealed.sequence >= chosen) {
+        if distance >= TOGETHER_BYTES {
+            break;
+        }
+        first = sealed.sequence;
+        distance += sealed.commits_end;
+    }
+    first
+}
+
+/// Bytes of the lane from the start of one segment to the start of a later one.
+fn bytes_between(segments: &Segments, first: u64, later: u64) -> u64 {
+    let between =
+        segments.sealed().iter().filter(|sealed| (first..later).contains(&sealed.sequence));
+    between.map(|sealed| sealed.commits_end).sum()
+}

@@ -1,0 +1,173 @@
+//! Decides how much is loaded from the disk for a fetch, and lets the loads of a log take turns.
+//!
+//! A fetch that has found nothing gets a small load, which ends soon. If its consumer reads on, the next fetches are *read
+//! ahead*. So the disk works while the consumer receives its records, or works on them.
+
+use corelog_base::io::time::Monotonic;
+
+use super::gather::{Gather, Gathered, Receiver};
+use super::load::{Load, NextGather, Position};
+use super::shelf::{Shelf, Stock};
+use super::{ColdFetch, ColdPartition, ReadContext, Reads};
+use crate::step::{ColdSource, LoadId, LogEvent};
+
+/// Size of one gather. Its plan is made in one step, which takes about a slice for batches of 1 KB.
+const GATHER_BYTES_MAX: usize = 2 << 20;
+/// Two loads may both need the 64 KiB between them, so smaller refills would waste reads.
+const REFILL_BYTES_MIN: usize = 512 << 10;
+/// Small fetches are read ahead eight at a time, within these bounds. A single one would not keep the disk busy.
+const AHEAD_FETCHES: usize = 8;
+const AHEAD_BYTES_MIN: usize = 2 * REFILL_BYTES_MIN;
+const AHEAD_BYTES_MAX: usize = 2 * GATHER_BYTES_MAX;
+/// Loads of one log, and those of them with a gather in flight. A new load is compared with all others.
+const LOADS_MAX: usize = 128;
+const RUNNING_MAX: usize = 16;
+/// Fetched batches beyond so many bytes give their buffers to the next gather. New buffers would cost page faults.
+const FETCHED_BYTES_MAX: usize = 8 << 20;
+
+/// The partitions of a fetch, each with the batches that the shelf has for the next fetch.
+struct Supply {
+    partitions: Vec<(ColdPartition, Stock)>,
+    stock_bytes: usize,
+    /// Sum of the partitions' limits.
+    limit_bytes: usize,
+}
+
+impl Supply {
+    fn after(fetch: &ColdFetch<'_>, shelf: &mut Shelf, now: Monotonic) -> Self {
+        let mut supply = Self { partitions: Vec::new(), stock_bytes: 0, limit_bytes: 0 };
+        for cold in fetch.partitions {
+            let Some(stock) = shelf.on_fetched(now, cold) else { continue };
+            supply.partitions.push((*cold, stock));
+            supply.stock_bytes += stock.bytes;
+            supply.limit_bytes += cold.bytes_max as usize;
+        }
+        supply
+    }
+
+    /// Bytes to load for the fetch itself.
+    fn needed_bytes(&self, fetch: &ColdFetch<'_>) -> usize {
+        if self.stock_bytes > 0 || self.partitions.iter().any(|(cold, _)| cold.found_bytes > 0) {
+            return 0;
+        }
+        fetch.bytes_max.min(GATHER_BYTES_MAX).min(self.limit_bytes).min(fetch.room)
+    }
+
+    /// Size of one fetch of this consumer.
+    fn fetch_bytes(&self, fetch: &ColdFetch<'_>) -> usize {
+        fetch.bytes_max.min(self.limit_bytes)
+    }
+
+    /// The stock up to which the log reads ahead.
+    fn target_bytes(&self, fetch: &ColdFetch<'_>) -> usize {
+        let fetch_bytes = self.fetch_bytes(fetch);
+        (AHEAD_FETCHES * fetch_bytes).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX).max(fetch_bytes)
+    }
+
+    /// Bytes to load for the next fetches.
+    fn ahead_bytes(&self, fetch: &ColdFetch<'_>, shelf: &Shelf) -> usize {
+        let target_bytes = self.target_bytes(fetch);
+        let bytes = target_bytes.saturating_sub(self.stock_bytes).min(fetch.ahead_room);
+
+        // The stock is refilled in large steps, but before it runs out.
+        let is_low = self.stock_bytes < self.fetch_bytes(fetch).max(target_bytes / 2);
+        let continues = |cold: &ColdPartition| shelf.leads_to(cold.partition, cold.offset);
+        let is_due = is_low
+            && bytes >= REFILL_BYTES_MIN
+            && (fetch.is_sequential || fetch.partitions.iter().any(continues));
+        if is_due { bytes } else { 0 }
+    }
+
+    /// Each partition may have one fetch in stock, or its share of `target_bytes`. So one that is far behind leaves room to others.
+    fn into_positions(mut self, target_bytes: usize) -> Vec<Position> {
+        let share = target_bytes / self.partitions.len().max(1);
+
+        // The partitions without any batches come first, so that they choose where the load begins.
+        self.partitions.sort_by_key(|(cold, stock)| (stock.bytes > 0, cold.found_bytes > 0));
+        let position_of = |(cold, stock): (ColdPartition, Stock)| {
+            Position::new(cold.partition, stock, share.max(cold.bytes_max as usize))
+        };
+        self.partitions.into_iter().map(position_of).collect()
+    }
+}
+
+impl Reads {
+    /// See [`crate::Log::load`].
+    pub fn load(&mut self, cx: &mut ReadContext<'_, '_>, fetch: &ColdFetch<'_>) -> Option<LoadId> {
+        let supply = Supply::after(fetch, &mut self.shelf, cx.io.now.monotonic);
+        let ahead_bytes = supply.ahead_bytes(fetch, &self.shelf);
+        let bytes = supply.needed_bytes(fetch).max(ahead_bytes);
+        if bytes == 0 {
+            return None;
+        }
+
+        self.issued += 1;
+        let mut id = LoadId { source: ColdSource::Disk, number: self.issued };
+        let target_bytes = if ahead_bytes > 0 { supply.target_bytes(fetch) } else { 0 };
+        let load = Load::new(cx, &mut self.shelf, id, supply.into_positions(target_bytes), bytes);
+
+        // A consumer may have joined several fetches into this one. Then one of their loads goes on for all.
+        let mut earlier: Vec<_> =
+            self.loads.iter_mut().filter(|known| known.overlaps(&load)).collect();
+        if let Some(last) = earlier.pop() {
+            earlier.into_iter().for_each(Load::stop);
+            id = last.id();
+            last.take_over(load);
+        } else if self.loads.len() < LOADS_MAX {
+            self.loads.push(load);
+        }
+
+        self.run_loads(cx);
+        self.loads.iter().any(|load| load.id() == id).then_some(id)
+    }
+
+    /// Bytes that the loads have yet to put on the shelf, at most.
+    pub fn loading_bytes(&self) -> usize {
+        self.loads.iter().map(Load::bytes_left).sum()
+    }
+
+    /// Starts the gathers of the loads that have waited longest. A load waits only while others have gathers in flight.
+    pub(super) fn run_loads(&mut self, cx: &mut ReadContext<'_, '_>) {
+        let read_bytes_max = cx.common.config.read_bytes_max;
+        let bytes_max = (read_bytes_max / 4).clamp(1, GATHER_BYTES_MAX);
+
+        while let Some(at) = self.loads.iter().position(|load| !load.is_running()) {
+            let running = self.gathers.iter().filter(|gather| gather.is_of_load());
+            let reserved_bytes: usize = running.clone().map(Gather::reserved_bytes).sum();
+            if running.count() >= RUNNING_MAX || reserved_bytes > read_bytes_max / 2 {
+                return;
+            }
+
+            // A load also ends at a segment that is being replaced. Its fetch then waits for that with a read of its own.
+            let id = self.loads[at].id();
+            let next = self.loads[at].next_gather(cx, &mut self.shelf, bytes_max);
+            let next = next.filter(|next| !cx.is_closing && !self.is_held_back(cx, next.segment));
+            let Some(NextGather { segment, wants, limits }) = next else {
+                self.loads.remove(at);
+                cx.common.events.push_back(LogEvent::Loaded(id));
+                continue;
+            };
+
+            self.shelf.drop_fetched(cx.io.memory, FETCHED_BYTES_MAX.min(read_bytes_max / 2));
+            let read = self.issue_id(cx);
+            self.start_gather(cx, read, segment, wants, limits, Receiver::Load(id));
+        }
+    }
+
+    /// A load's gather has ended. The load queues for its next turn.
+    pub(super) fn on_gathered(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        id: LoadId,
+        gathered: Gathered,
+    ) {
+        let at = self.loads.iter().position(|load| load.id() == id);
+        let mut load = self.loads.remove(at.expect("a load ends only between its gathers"));
+        if load.on_gathered(cx, &mut self.shelf, gathered) || load.is_complete() {
+            cx.common.events.push_back(LogEvent::Loaded(id));
+        }
+        if !load.is_complete() {
+            self.loads.push(load);
+        }
+    }
+}

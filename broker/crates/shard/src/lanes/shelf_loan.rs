@@ -1,0 +1,138 @@
+//! Lends the idle memory of a shard to the shelves of its lanes, where loaded batches wait for their consumers.
+//!
+//! A shard cannot tell a slow consumer from one that has left. So unread batches stay until their memory is needed:
+//!
+//! - Requests need it: the oldest batches go at once.
+//! - The read-ahead of other consumers needs it: one old byte goes for every 32 bytes that those have fetched. So consumers
+//!   that compete for memory cause at most 3 % more reads, and the batches of departed ones still make way.
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_log::ColdSource;
+
+use super::lane::Lane;
+use crate::step::admission::admitted_bytes;
+use crate::{Cx, ShardConfig};
+
+const FETCHED_BYTES_PER_DROPPED: usize = 32;
+/// Younger batches make way only for requests. Their consumer is probably about to fetch them.
+const IDLE_AFTER: Nanos = Nanos::from_secs(1);
+/// Older batches make way for any use of their memory. By default, Kafka's consumers leave their group after such a pause.
+const ABANDONED_AFTER: Nanos = Nanos::from_secs(300);
+
+#[derive(Debug, Default)]
+pub(super) struct ShelfLoan {
+    /// Bytes that consumers must fetch before their read-ahead displaces further batches.
+    owed_bytes: usize,
+    review_at: Monotonic,
+}
+
+impl ShelfLoan {
+    /// Returns the bytes that one fetch may read ahead from the disks. Half of the free memory is left to other consumers.
+    pub fn read_ahead_room(cx: &Cx<'_>, lanes: &[Lane]) -> usize {
+        let promised_bytes: usize = lanes.iter().map(|lane| lane.log().loading_bytes()).sum();
+        let on_shelves = ahead_bytes_max(cx.config).saturating_sub(unread_bytes(lanes));
+
+        // The tail caches give their surplus back before the shelves have to.
+        let surplus_of = |lane: &Lane| {
+            lane.log().cached_bytes().saturating_sub(lane.log().config().tail_cache_bytes)
+        };
+        let surplus_bytes: usize = lanes.iter().map(surplus_of).sum();
+        let in_budget = (used_bytes_max(cx.config) + surplus_bytes).saturating_sub(cx.used_bytes());
+
+        on_shelves.min(in_budget).saturating_sub(promised_bytes) / 2
+    }
+
+    /// A consumer has fetched so many cold bytes, and its next loads are about to start.
+    pub fn on_cold_fetch(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane], fetched_bytes: usize) {
+        self.owed_bytes = self.owed_bytes.saturating_sub(fetched_bytes);
+
+        // A fetch without records always gets a load, and may never take its batches.
+        shrink(cx, lanes, |cx, lanes| unread_bytes(lanes) > ahead_bytes_max(cx.config) * 3 / 2);
+    }
+
+    /// Lets old batches make way for the read-ahead of a consumer.
+    pub fn make_room(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane], source: ColdSource) {
+        while filled_percent(cx, lanes, source) > 25
+            && drop_oldest(cx, lanes, source, ABANDONED_AFTER).is_some()
+        {}
+
+        if self.owed_bytes == 0
+            && filled_percent(cx, lanes, source) > 75
+            && let Some(bytes) = drop_oldest(cx, lanes, source, IDLE_AFTER)
+        {
+            self.owed_bytes = bytes * FETCHED_BYTES_PER_DROPPED;
+        }
+    }
+
+    /// Runs at the end of each step. It needs no timer: a shard without events needs no memory either.
+    #[inline]
+    pub fn on_step_end(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane]) {
+        if cx.used_bytes() > cx.config.memory_bytes / 4 {
+            self.give_back(cx, lanes);
+        }
+    }
+
+    #[inline(never)]
+    fn give_back(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane]) {
+        let is_short = |cx: &Cx<'_>| cx.used_bytes() > used_bytes_max(cx.config);
+        if is_short(cx) {
+            for lane in &mut *lanes {
+                lane.log_mut().drop_fetched_batches(cx.memory);
+            }
+            // The latest batches stay, since their fetches may only be waiting for a turn.
+            let kept_bytes = cx.config.memory_bytes / 16;
+            shrink(cx, lanes, |cx, lanes| is_short(cx) && unread_bytes(lanes) > kept_bytes);
+        }
+
+        if cx.now.monotonic >= self.review_at {
+            self.review_at = cx.now.monotonic + IDLE_AFTER;
+            let age_min = if cx.is_memory_short() { IDLE_AFTER } else { ABANDONED_AFTER };
+            for source in [ColdSource::Disk, ColdSource::Bucket] {
+                while drop_oldest(cx, lanes, source, age_min).is_some() {}
+            }
+        }
+    }
+}
+
+/// The used part of the memory for read-ahead.
+fn filled_percent(cx: &Cx<'_>, lanes: &[Lane], source: ColdSource) -> usize {
+    match source {
+        ColdSource::Disk => 100 * unread_bytes(lanes) / ahead_bytes_max(cx.config),
+        ColdSource::Bucket => 100 * cx.bucket.read_bytes() / cx.bucket.ahead_bytes_max(),
+    }
+}
+
+/// Drops the oldest batches from the disks while a condition holds.
+fn shrink(cx: &mut Cx<'_>, lanes: &mut [Lane], is_too_large: impl Fn(&Cx<'_>, &[Lane]) -> bool) {
+    while is_too_large(cx, lanes) && drop_oldest(cx, lanes, ColdSource::Disk, Nanos(0)).is_some() {}
+}
+
+/// Drops the oldest unread batches of all lanes, if they have this age. Returns their memory in bytes.
+///
+/// That gives the lane no work, so it may go on resting.
+fn drop_oldest(
+    cx: &mut Cx<'_>,
+    lanes: &mut [Lane],
+    source: ColdSource,
+    age_min: Nanos,
+) -> Option<usize> {
+    let candidates =
+        lanes.iter_mut().filter_map(|lane| Some((lane.log().unread_since(source)?, lane)));
+    let (since, lane) = candidates.min_by_key(|(since, _)| *since)?;
+    (since + age_min <= cx.now.monotonic).then(|| lane.log_mut().drop_unread(cx.memory, source))
+}
+
+fn unread_bytes(lanes: &[Lane]) -> usize {
+    lanes.iter().map(|lane| lane.log().unread_bytes()).sum()
+}
+
+/// Limit of all read-ahead from the disks: 64 MiB of 256 MiB. Half of it is about one response to a Kafka client.
+fn ahead_bytes_max(config: &ShardConfig) -> usize {
+    (config.memory_bytes / 4).min(config.working_bytes() / 2)
+}
+
+/// Unread batches stay only while the shard uses at most so many bytes. The rest takes the largest requests of one step.
+fn used_bytes_max(config: &ShardConfig) -> usize {
+    let admitted = admitted_bytes(config.memory_bytes);
+    (config.memory_bytes / 2).min(admitted.saturating_sub(4 * config.frame_bytes_max))
+}
