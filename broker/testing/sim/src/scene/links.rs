@@ -191,15 +191,24 @@ impl World {
 
     /// The client reads again.
     pub fn unstall(&mut self, client: Client) {
-        let node = &mut self.nodes[client.shard];
-        let link = &mut node.links[client.link];
-        link.is_stalled = false;
-        let conn = Conn { index: client.link as u32, generation: link.generation };
-        for pieces in link.stalled.drain(..) {
-            pieces.iter().for_each(|piece| node.memory.unpin(piece.slot));
-            link.inbox.extend(node.memory.take_pieces(pieces));
-            self.events.push_back((client.shard, Event::Sent { conn }));
+        self.link(client).is_stalled = false;
+        while !self.link(client).stalled.is_empty() {
+            self.complete_stalled_send(client);
         }
         self.run();
+    }
+
+    /// The client reads the oldest stalled send. Returns its bytes. The shard learns of it at the next [`run`](Self::run).
+    pub fn complete_stalled_send(&mut self, client: Client) -> usize {
+        let node = &mut self.nodes[client.shard];
+        let link = &mut node.links[client.link];
+        let pieces = link.stalled.pop_front().expect("a stalled send");
+        pieces.iter().for_each(|piece| node.memory.unpin(piece.slot));
+        let bytes = node.memory.take_pieces(pieces);
+        link.inbox.extend(&bytes);
+
+        let conn = Conn { index: client.link as u32, generation: link.generation };
+        self.events.push_back((client.shard, Event::Sent { conn }));
+        bytes.len()
     }
 }

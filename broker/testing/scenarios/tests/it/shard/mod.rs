@@ -1,6 +1,7 @@
 //! Tests of shards in the simulator: set up a state, deliver events, check replies and counters.
 
 mod altering;
+mod backlogs;
 mod bad_input;
 mod balancing;
 mod batch_rules;

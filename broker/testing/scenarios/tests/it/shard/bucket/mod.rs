@@ -8,4 +8,4 @@ mod planted;
 mod points;
 mod public_reports;
 mod reading;
-mod scene;
+pub mod scene;
