@@ -208,6 +208,8 @@ pub(super) fn count_records(
     let words = counted(count, if is_dense { "record" } else { "offset" });
     if all.iter().all(Result::is_ok) {
         (Some(count), words)
+    } else if count == 0 {
+        (None, "an unknown number of records".into())
     } else {
         (None, format!("at least {words}"))
     }
