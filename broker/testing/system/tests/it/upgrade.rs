@@ -49,7 +49,7 @@ fn upgrade(folder: &Path, old_programs: &Path) -> Result<()> {
     let last_stage = stages.len() - 1;
     for (stage, (name, program, order)) in stages.into_iter().enumerate() {
         println!("{name}");
-        // Both releases have cluster version 3. With a higher one, test here that the old program is refused afterwards.
+        // This switches to cluster version 4. It is not tested yet that the old program is refused afterwards.
         if stage == last_stage {
             new_client.run("corelog cluster upgrade")?;
         }
