@@ -88,6 +88,8 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ("queue_dead_letters", "queue_dead_letters_total", "Records copied to dead-letter topics."),
     ("queues_stalled", "stalled_queues", "Queues whose dead-letter topic takes no records, \
         counted once per partition."),
+    ("queue_records_held_back", "queue_held_back_records", "Newest records that their queues \
+        have not read, because delays, retries and keys fill their memory."),
     ("log_commits", "log_commits_total", "Groups of entries written to the disk."),
     ("log_flushes", "log_flushes_total", "Flushes of the disk."),
     ("log_rolls", "log_rolls_total", "Changes to the next segment."),

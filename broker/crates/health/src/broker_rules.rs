@@ -402,9 +402,14 @@ fn check_group(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
 
 fn check_queue(round: &mut Round<'_>, fault: &Fault) {
     match fault {
-        Fault::QueueOutOfMemory { name, topic, index } => {
+        Fault::QueueOutOfMemory { name, topic, index }
+        | Fault::QueueHoldsBack { name, topic, index, .. } => {
+            let jobs = match fault {
+                Fault::QueueHoldsBack { records, .. } => format!("its newest {records} jobs"),
+                _ => "jobs".into(),
+            };
             let summary = format!(
-                "queue {name:?} of topic {topic} holds back jobs in partition {index}: its \
+                "queue {name:?} of topic {topic} holds back {jobs} in partition {index}: its \
                  retries, delays and keys fill 32 MiB, or its part of its account's memory"
             );
             let advice = "add partitions, raise `memory.shard_bytes`, or let the waiting jobs run: see \

@@ -183,6 +183,13 @@ pub enum Fault {
         topic: Box<str>,
         index: u32,
     },
+    /// The same with the number of the newest jobs, which the queue has not read.
+    QueueHoldsBack {
+        name: Box<str>,
+        topic: Box<str>,
+        index: u32,
+        records: u64,
+    },
     /// The rejected jobs of a queue wait, because their dead letters cannot be written.
     DeadLettersStalled {
         name: Box<str>,
@@ -363,4 +370,5 @@ variants!(Fault {
     50 => TransactionOverdue { producer, topic, index },
     52 => TransactionsCrowd { lane, account, topic, cause },
     53 => ProducersOfAccountEvicted { lane, account },
+    54 => QueueHoldsBack { name, topic, index, records },
 });

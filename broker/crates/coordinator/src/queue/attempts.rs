@@ -140,7 +140,7 @@ fn indexes_of(offsets: &Range<Offset>) -> Range<u64> {
 }
 
 /// The bits of a word that stand for these offsets.
-fn mask(index: u64, offsets: &Range<Offset>) -> u64 {
+pub fn mask(index: u64, offsets: &Range<Offset>) -> u64 {
     let below = |end: Offset| match end.0.saturating_sub(index * WORD) {
         WORD.. => u64::MAX,
         bits => (1 << bits) - 1,

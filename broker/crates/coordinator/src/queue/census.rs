@@ -9,7 +9,7 @@ use std::ops::Range;
 use corelog_base::io::time::Wall;
 use corelog_protocol::ids::Offset;
 
-use super::due::{precision_ms, round_down};
+use super::due::{Rank, precision_ms, round_down};
 use super::progress::Progress;
 
 #[derive(Debug, Default)]
@@ -55,6 +55,20 @@ impl Census {
                 self.delayed.entry(due).or_insert(Bucket { count: 0, offsets: offset..offset });
             bucket.count += 1;
             bucket.offsets.end = offset.next();
+        }
+    }
+
+    /// A record has ended before its first delivery.
+    pub fn uncount(&mut self, rank: Rank) {
+        // The rounding has depended on the time of the count, so each unit is tried.
+        for unit_ms in (0..i64::BITS - 1).map(|power| 1 << power) {
+            if let Some(bucket) = self.delayed.get_mut(&round_down(rank.due, unit_ms))
+                && bucket.offsets.contains(&rank.offset)
+                && bucket.count > 0
+            {
+                bucket.count -= 1;
+                return;
+            }
         }
     }
 

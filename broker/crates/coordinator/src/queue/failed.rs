@@ -7,7 +7,7 @@ use corelog_base::offset_set::{offsets_in, word_of};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueRecord;
 
-use super::attempts::Attempts;
+use super::attempts::{Attempts, mask};
 use super::due::{Clock, Rank};
 use super::record::Stage;
 
@@ -21,11 +21,29 @@ pub struct Failed {
     /// The contents of some of these records.
     loaded: BTreeMap<Offset, QueueRecord>,
     loaded_bytes: usize,
+    /// The offsets below this one cannot be read now.
+    reachable_start: Offset,
+    /// The bits of the retries and isolated records below it, by the index of their word. They are
+    /// in no other list, and so hold up no record.
+    unreachable: BTreeMap<u64, u64>,
 }
 
 impl Failed {
+    pub fn new(reachable_start: Offset) -> Self {
+        Self { reachable_start, ..Self::default() }
+    }
+
     /// Adds the records of a word, if their stage is that of a failed record.
-    pub fn schedule(&mut self, clock: &Clock, index: u64, bits: u64, stage: &Stage) {
+    pub fn schedule(&mut self, clock: &Clock, index: u64, mut bits: u64, stage: &Stage) {
+        let unreachable = bits & mask(index, &(Offset(0)..self.reachable_start));
+        if unreachable != 0 && matches!(stage, Stage::Released { .. } | Stage::Isolated) {
+            *self.unreachable.entry(index).or_default() |= unreachable;
+            bits &= !unreachable;
+        }
+        if bits == 0 {
+            return;
+        }
+
         match *stage {
             Stage::Held(_) | Stage::Staged(_) => {}
             Stage::Released { at, delay_ms } => {
@@ -83,7 +101,9 @@ impl Failed {
         let [retry, isolated, rejecting] = self.heads();
         let retry = retry.filter(|_| self.next_due() <= Some(now));
         let needed = [retry, isolated, rejecting].into_iter().flatten();
-        needed.filter(|offset| !self.loaded.contains_key(offset)).min()
+        needed
+            .filter(|offset| *offset >= self.reachable_start && !self.loaded.contains_key(offset))
+            .min()
     }
 
     /// Keeps a record that a read has passed. The first record of each list displaces other records.
@@ -137,6 +157,7 @@ impl Failed {
             *bits &= !finished;
             *bits != 0
         });
+        self.unreachable.iter_mut().for_each(|(index, bits)| *bits &= attempts.bits(*index));
         self.isolated.retain(|offset| attempts.get(*offset).is_some());
         self.rejecting.retain(|offset| attempts.get(*offset).is_some());
         self.unload(|offset| attempts.get(offset).is_none());
@@ -144,7 +165,8 @@ impl Failed {
 
     /// Number of records that wait for another delivery.
     pub fn retrying_count(&self) -> u64 {
-        self.retry_count + self.isolated.len() as u64
+        let unreachable = self.unreachable.values().map(|bits| u64::from(bits.count_ones()));
+        self.retry_count + self.isolated.len() as u64 + unreachable.sum::<u64>()
     }
 
     pub fn rejecting_count(&self) -> u64 {

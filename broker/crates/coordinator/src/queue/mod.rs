@@ -22,12 +22,13 @@
 //! | isolated | A failed record that may have killed its workers. It is delivered alone. |
 //! | revoked | A lease that has ended without an answer of its worker. |
 //! | window | The cache of the records that are next for their first delivery. |
+//! | unreachable | A record that only the bucket has, while the bucket is slow or absent. Later records pass it. |
 //! | rank | The position of a record in the order of delivery: its due time, then its offset. |
 //!
 //! | To read about | see |
 //! | --- | --- |
 //! | the durable state | `progress`, `record`, `attempts`, `revocations`, `deleted` |
-//! | records before their first delivery | `window`, `spilled`, `keys`, `due` |
+//! | records before their first delivery | `window`, `head`, `due_index`, `loads`, `keys`, `due` |
 //! | leases, answers and failures | `delivery`, `leases`, `failed`, `dead_letter`, `oversized` |
 //! | workers that fail every record | `roster` |
 //! | the space of finished records | `removal` |
@@ -39,16 +40,19 @@ mod dead_letter;
 mod deleted;
 mod delivery;
 mod due;
+mod due_index;
 mod failed;
+mod head;
 mod keys;
 mod leases;
+mod loads;
 mod oversized;
 mod progress;
 mod record;
 mod removal;
 mod revocations;
 mod roster;
-mod spilled;
+
 mod staging;
 mod status;
 #[cfg(test)]
@@ -72,6 +76,7 @@ pub use dead_letter::DeadLetter;
 pub use deleted::DeletedQueues;
 pub use delivery::{Fetcher, Grant, Refused};
 use due::{Clock, Rank};
+use due_index::Indexed;
 use failed::Failed;
 use leases::Leases;
 pub use oversized::Oversized;
@@ -88,6 +93,10 @@ const STATE_BYTES_MIN: usize = 8 << 10;
 const ATTEMPTS_MIN: u64 = 16;
 /// Size of the window of a queue that has no workers, while its status is wanted.
 const OBSERVED_WINDOW_BYTES: usize = 64 << 10;
+/// A longer range of canceled or expired records makes the census count again.
+const UNCOUNTED_OFFSETS_MAX: u64 = 1_024;
+/// Upper bound of one read of a queue's records.
+pub const READ_BYTES_MAX: usize = 256 << 10;
 
 /// The changes of a partition's queues that are not appended yet.
 pub type Journal = crate::journal::Journal<Record>;
@@ -173,6 +182,8 @@ pub struct Queue {
     interest: Interest,
     /// The state that the queue's account has room for.
     state_bytes_max: usize,
+    /// A full index has stopped the head, and the queue has not caught up since.
+    has_overflowed: bool,
 }
 
 impl Queue {
@@ -219,6 +230,7 @@ impl Queue {
             clock,
             interest,
             state_bytes_max: usize::MAX,
+            has_overflowed: false,
         };
         queue.reschedule();
         queue.resume_leases(cx);
@@ -231,9 +243,16 @@ impl Queue {
     }
 
     pub fn configure(&mut self, cx: &mut Context<'_>, settings: QueueSettings, owner: Subject) {
+        let before = self.settings();
+        let keeps_order =
+            before.delay_ms == settings.delay_ms && before.order_by_key == settings.order_by_key;
         self.write(cx.journal, Record::settings(settings, owner));
         self.overridden = None;
-        self.reschedule();
+
+        // Building the index again takes a read of all delayed records.
+        if !keeps_order {
+            self.reschedule();
+        }
     }
 
     /// Lets the configs of the share group with the queue's name override the settings, until the next [`Self::configure`].
@@ -258,7 +277,7 @@ impl Queue {
     }
 
     fn reschedule_failed(&mut self) {
-        self.failed = Failed::default();
+        self.failed = Failed::new(self.window.reachable_start());
         for word in self.progress.attempts.words() {
             self.failed.schedule(&self.clock, word.index, word.bits, &word.attempt.stage);
         }
@@ -275,8 +294,16 @@ impl Queue {
         // Leases expire after retention has ended its share of them, so that no deleted record gets a retry.
         self.expire_leases(cx);
         self.census.refresh(cx.now.wall, &self.progress);
+
+        // The overflow outlasts the moments in which a refill has made room, or it would never be
+        // reported.
+        let is_index_full = self.is_index_full(cx);
+        let has_caught_up = self.window.unread_count(cx.readable.end) == 0
+            || self.window.index_bytes() < self.state_limit(cx) / 4;
+        self.has_overflowed = (self.has_overflowed || is_index_full) && !has_caught_up;
+
         // A queue without room for more state reads no new records.
-        let end = if self.has_room(cx) { cx.readable.end } else { Offset(0) };
+        let end = if self.has_room(cx) && !is_index_full { cx.readable.end } else { Offset(0) };
         let mut bytes = cx.budget.window_bytes.min(self.settings().window_bytes as usize);
         if !interest.has_workers && !self.is_rejecting() {
             bytes = bytes.min(if interest.is_observed { OBSERVED_WINDOW_BYTES } else { 0 });
@@ -293,12 +320,31 @@ impl Queue {
     /// Whether the state may grow. Revocations and the census are left out: they are small, and waiting would not shrink them.
     fn has_room(&self, cx: &Context<'_>) -> bool {
         let bytes = self.state_bytes() - self.progress.revocations.bytes() - self.census.bytes();
-        bytes <= cx.budget.state_bytes.min(self.state_bytes_max).max(STATE_BYTES_MIN)
+        bytes <= self.state_limit(cx)
     }
 
-    /// Ends a sweep that has read all its zones. The swept records are available only from then on.
-    pub fn advance_window(&mut self, now: Wall) {
-        self.window.next_read(now, &self.progress);
+    /// The index leaves a quarter of the state to leases and retries, so that a full one drains at
+    /// full speed.
+    fn is_index_full(&self, cx: &Context<'_>) -> bool {
+        self.window.index_bytes() > self.state_limit(cx) / 4 * 3
+    }
+
+    fn state_limit(&self, cx: &Context<'_>) -> usize {
+        cx.budget.state_bytes.min(self.state_bytes_max).max(STATE_BYTES_MIN)
+    }
+
+    /// Says that the offsets below `start` cannot be read now. The queue asks for none of them, and
+    /// delivers later records first. Call it after each [`Self::refresh`].
+    pub fn set_reachable_start(&mut self, start: Offset) {
+        if start != self.window.reachable_start() {
+            self.window.set_reachable_start(start);
+            self.reschedule_failed();
+        }
+    }
+
+    /// Skips the records that need no read, so that no fetch waits for them.
+    pub fn advance_window(&mut self) {
+        self.window.skip_settled(&self.progress);
     }
 
     /// Returns the read that the queue needs next. A retry or a dead letter goes before the window, and the census goes last.
@@ -307,15 +353,21 @@ impl Queue {
     pub fn next_read(&mut self, cx: &Context<'_>, may_grow: bool) -> Option<WantedRead> {
         let Interest { has_workers, is_observed, .. } = self.interest;
         let bytes = self.window.bytes_max();
-        let for_window = self.window.next_read(cx.now.wall, &self.progress);
-        let for_window = for_window.filter(|_| may_grow || self.window.bytes() >= bytes);
-        let for_failed = self.failed.next_read(cx.now.wall);
-        let for_failed = for_failed.filter(|_| has_workers || self.is_rejecting());
-        let for_census = Some(self.census.head());
-        let for_census =
-            for_census.filter(|head| is_observed && may_grow && *head < cx.readable.end);
-        let from = for_failed.or(for_window).or(for_census)?;
-        (bytes > 0).then_some(WantedRead { from, bytes })
+        let for_window = self.window.next_read(cx.now.wall, &self.progress, may_grow);
+        if bytes == 0 {
+            return None;
+        }
+
+        if (has_workers || self.is_rejecting())
+            && let Some(from) = self.failed.next_read(cx.now.wall)
+        {
+            return Some(WantedRead { from, bytes });
+        }
+
+        let from = self.census.head();
+        let is_reachable = (self.window.reachable_start()..cx.readable.end).contains(&from);
+        for_window
+            .or((is_observed && may_grow && is_reachable).then_some(WantedRead { from, bytes }))
     }
 
     /// Takes an uncompressed, valid batch whose offsets begin at `base`. The log has no other records in `covered`.
@@ -347,8 +399,9 @@ impl Queue {
                 continue;
             }
 
-            // Each record may add a key, and one batch may have more keys than the state has room for.
-            if self.settings().order_by_key && !self.has_room(cx) {
+            // Each record may add a key or a due time, and one batch may have more of them than the
+            // state has room for.
+            if self.is_index_full(cx) || self.settings().order_by_key && !self.has_room(cx) {
                 self.window.stop_head();
             }
             self.window.pass(next..offset.next(), earliest);
@@ -412,7 +465,8 @@ impl Queue {
                     self.census.count(now, offset, due);
                 }
                 if is_admitted {
-                    self.window.offer(rank, now, || copy(offset, record));
+                    let bytes = QueueRecord::heap_bytes_of(record);
+                    self.window.offer(Indexed { rank, bytes }, now, || copy(offset, record));
                 }
             }
         }
@@ -494,20 +548,37 @@ impl Queue {
         for chunk in ranges.chunks(RANGES_MAX) {
             self.write(cx.journal, Record::Finished { outcome, ranges: chunk.into() });
         }
+        // The census counts neither delivered records, nor those that are older than the queue or
+        // meant for another one.
+        let may_be_counted =
+            matches!(outcome, Outcome::Expired | Outcome::Unreadable | Outcome::Canceled);
         for range in ranges {
+            if may_be_counted {
+                self.uncount(range);
+            }
             self.window.on_finished(range.clone(), cx.now.wall, &self.progress);
         }
         // An accepted or rejected record has left `leases` and `failed` already.
-        // The census never counts records that are older than the queue, or meant for another queue.
         if matches!(outcome, Outcome::Accepted | Outcome::Rejected) {
             return;
-        }
-        if outcome != Outcome::Uncounted {
-            ranges.iter().for_each(|range| self.census.on_dropped(range));
         }
         if self.progress.attempts.count() < attempts_before {
             ranges.iter().for_each(|range| self.leases.end(range.clone()));
             self.failed.remove_finished(&self.progress.attempts);
+        }
+    }
+
+    /// Takes records out of the census, while the window still knows their due times.
+    fn uncount(&mut self, offsets: &Range<Offset>) {
+        let rank_of = |offset| Some(Rank { due: self.window.due_of(offset)?, offset });
+        let ranks = (offsets.start.0..offsets.end.0).map(Offset).map(rank_of);
+
+        if offsets.end <= offsets.start.advance(UNCOUNTED_OFFSETS_MAX)
+            && let Some(ranks) = ranks.collect::<Option<Vec<_>>>()
+        {
+            ranks.into_iter().for_each(|rank| self.census.uncount(rank));
+        } else {
+            self.census.on_dropped(offsets);
         }
     }
 
@@ -557,6 +628,15 @@ impl Queue {
 
     pub fn roster_mut(&mut self) -> &mut Roster {
         &mut self.roster
+    }
+
+    pub fn is_finished(&self, offset: Offset) -> bool {
+        self.progress.finished.contains(offset)
+    }
+
+    /// Estimate of the heap bytes of the index of due times.
+    pub fn index_bytes(&self) -> usize {
+        self.window.index_bytes()
     }
 
     /// Number of leased records.

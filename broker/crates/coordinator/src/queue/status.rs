@@ -82,9 +82,15 @@ impl Queue {
     /// Whether records that may be due are held back, because the state has no room to grow.
     pub fn is_out_of_memory(&self, cx: &Context<'_>) -> bool {
         let has_due = || self.window.earliest_due().is_some_and(|due| due <= cx.now.wall);
-        !self.has_room(cx)
+        let is_stalled = !self.has_room(cx)
             && self.availability(cx) == Availability::Empty
-            && (self.window.has_unread(cx.readable.end) || has_due())
+            && (self.unread_count(cx) > 0 || has_due());
+        is_stalled || self.has_overflowed
+    }
+
+    /// Upper bound of the number of records whose due times the queue has not read yet.
+    pub fn unread_count(&self, cx: &Context<'_>) -> u64 {
+        self.window.unread_count(cx.readable.end)
     }
 
     /// Number of records that retention, compaction or a trim has removed before they were finished.

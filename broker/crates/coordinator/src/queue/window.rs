@@ -1,7 +1,13 @@
 //! The records that a queue delivers next for the first time, in memory and in the order of their due times.
 //!
-//! The window is a cache: a new leader builds it again from the log. A full window spills its latest records, see
-//! `spilled`. With order by key, only the first unfinished record of each key gets here, see `keys`.
+//! The window is a cache: a new leader builds it again from the log. A record that is due later,
+//! or has no room, leaves only its due time in the index. It is read again shortly before it is due:
+//!
+//! ```text
+//! log ── head ──┬─────────────────────────────────────────▶ in the window, loaded ──▶ lease
+//!               └─▶ index ── refill ─▶ in the window, not loaded ── read ──▲
+//! ```
+//! With order by key, only the first unfinished record of each key gets here, see `keys`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,28 +19,42 @@ use corelog_protocol::batch::Record;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueRecord;
 
-use super::copy;
-use super::due::Rank;
+use super::due::{Rank, later};
+use super::due_index::{DueIndex, Indexed};
+use super::head::Head;
 use super::keys::{Hash, Keys, hash_of};
+use super::loads::Loads;
 use super::progress::Progress;
-use super::spilled::Spilled;
+use super::{WantedRead, copy};
 
 /// A queue with so many bytes of due records reads no further.
 const READ_AHEAD_BYTES: usize = 2 << 20;
+/// Records that are due later stay in the index even if the window has room.
+const HOLD_MS_MAX: i64 = 60_000;
+/// A refill may begin so long before its first record is due.
+const REFILL_LEAD_MS: i64 = 5_000;
+/// A refill moves so many records before each read, which keeps its steps short.
+const REFILL_RECORDS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub struct Window {
     records: BTreeMap<Offset, WaitingRecord>,
+    loads: Loads,
+    /// The ranks of `records` and `loads`. All are lower than those in `index`.
     order: BTreeSet<Rank>,
     /// `None` without order by key.
     keys: Option<Keys>,
-    spilled: Spilled,
-    /// The first offset that was not read yet.
-    head: Offset,
-    /// Lower bound of the due times from the head on. `None`: unknown.
-    head_time: Option<Wall>,
+    index: DueIndex,
+    /// A refill has begun, and has more records to move.
+    is_refilling: bool,
+    /// The offsets below this one cannot be read now.
+    reachable_start: Offset,
+    /// The records below `reachable_start` that are not loaded. They hold up no other record.
+    unreachable: DueIndex,
+    head: Head,
     /// The head may advance up to here.
     end: Offset,
+    /// Includes the room that is kept for `loads`.
     bytes: usize,
     /// One record may reach beyond this limit.
     bytes_max: usize,
@@ -44,6 +64,13 @@ pub struct Window {
 pub struct WaitingRecord {
     pub due: Wall,
     pub record: QueueRecord,
+}
+
+impl WaitingRecord {
+    fn indexed(&self) -> Indexed {
+        let rank = Rank { due: self.due, offset: self.record.offset };
+        Indexed { rank, bytes: self.record.heap_bytes() }
+    }
 }
 
 impl Window {
@@ -59,6 +86,15 @@ impl Window {
             keys.set_limit(bytes_max / 4);
             self.bytes_max -= bytes_max / 4;
         }
+
+        // A plain backlog needs no index, or each idle queue would keep one for its last window.
+        // The keys rely on a head that never goes back.
+        while self.keys.is_none()
+            && let Some(last) = self.surplus()
+            && self.head.step_back_to(last)
+        {
+            self.take(last.offset);
+        }
         self.trim();
     }
 
@@ -67,36 +103,115 @@ impl Window {
         self.end = Offset(0);
     }
 
-    /// The offset from which the window wants records.
-    pub fn next_read(&mut self, now: Wall, progress: &Progress) -> Option<Offset> {
-        let finished = &progress.finished;
+    pub fn reachable_start(&self) -> Offset {
+        self.reachable_start
+    }
+
+    /// Sets the records below `start` aside, and takes back those from there on.
+    pub fn set_reachable_start(&mut self, start: Offset) {
+        self.reachable_start = start;
+        self.index.append(std::mem::take(&mut self.unreachable));
+        self.unreachable = self.index.extract(Offset(0)..start);
+        while let Some(offset) = self.loads.first_in(Offset(0)..start) {
+            self.move_to_index(offset);
+        }
+
+        // The records that are back may rank lower than those that have taken their room.
+        while let Some(&last) = self.order.last()
+            && self.index.first().is_some_and(|first| first < last)
+        {
+            self.move_to_index(last.offset);
+        }
+
+        // An unread record may have any key, so with order by key no later record can pass it.
+        if self.keys.is_none() {
+            self.head.restart_at(start);
+        }
+    }
+
+    /// Moves the head past the records that need no read.
+    pub fn skip_settled(&mut self, progress: &Progress) {
         // A record with an attempt matters to the window only for its key.
-        self.head = match self.keys {
-            Some(_) => finished.next_missing(self.head),
-            None => progress.next_waiting(self.head),
-        };
+        match &mut self.keys {
+            Some(keys) => {
+                self.head.skip(|from| progress.finished.next_missing(from));
+                keys.next_read(progress);
+            }
+            None => self.head.skip(|from| progress.next_waiting(from)),
+        }
+    }
+
+    /// The read that the window needs next. `may_grow`: the shard has memory for more records.
+    pub fn next_read(
+        &mut self,
+        now: Wall,
+        progress: &Progress,
+        may_grow: bool,
+    ) -> Option<WantedRead> {
+        self.skip_settled(progress);
         if self.bytes_max == 0 {
             return None;
         }
-        let is_low = self.bytes <= self.bytes_max / 2;
-        // A sweep goes before the head, since spilled records hold up the window's records that rank higher.
-        let mut swept = self.spilled.continue_sweep(now, finished, self.head);
-        if swept.is_none() && is_low {
-            self.spilled.begin_sweep_if_due(now);
-            swept = self.spilled.continue_sweep(now, finished, self.head);
+        // The loads have their room already, and a full window only exchanges records.
+        if !may_grow && self.bytes() < self.bytes_max {
+            return self.loads.next_read();
         }
+        self.refill(now);
+
+        // While an unread record may be the next one, no load could be delivered. It might even
+        // lose its place again. So the head goes first.
+        let can_read_head = self.can_advance() && self.head.next() >= self.reachable_start;
+        let is_head_urgent =
+            can_read_head && self.first().is_none_or(|first| !self.head.is_before_unread(first));
+        if !is_head_urgent && let Some(load) = self.loads.next_read() {
+            return Some(load);
+        }
+
         let starved = self.keys.as_mut().and_then(|keys| keys.next_read(progress));
+        let starved = starved.filter(|from| *from >= self.reachable_start);
+
         // Blocked records that the cache refuses have to be read a second time.
         let has_room_for_blocked = self.blocked_bytes() <= self.bytes_max / 16;
-        let wants_read_ahead = is_low && self.bytes() < READ_AHEAD_BYTES && has_room_for_blocked;
-        let unread_may_be_next =
-            self.order.first().is_none_or(|first| Some(first.due) > self.head_time);
-        let wants_head = (wants_read_ahead || unread_may_be_next) && self.can_advance();
-        swept.or(starved).or(wants_head.then_some(self.head))
+        let has_room = self.is_low() && self.bytes() < READ_AHEAD_BYTES && has_room_for_blocked;
+        let wants_head = is_head_urgent || can_read_head && has_room && !self.has_backlog();
+
+        let from = starved.or(wants_head.then_some(self.head.next()))?;
+        Some(WantedRead { from, bytes: self.bytes_max })
+    }
+
+    /// Gives the earliest records of the index their places in the window.
+    fn refill(&mut self, now: Wall) {
+        // A refill waits until it can take many records, since these share their reads.
+        self.is_refilling |= self.is_low() && self.has_indexed_until(later(now, REFILL_LEAD_MS));
+
+        for _ in 0..REFILL_RECORDS_MAX {
+            self.is_refilling &=
+                self.bytes < self.bytes_max && self.has_indexed_until(later(now, HOLD_MS_MAX));
+            if !self.is_refilling {
+                return;
+            }
+            let Some(record) = self.index.pop_first() else { return };
+            self.bytes += record.bytes;
+            self.order.insert(record.rank);
+            self.loads.insert(record);
+        }
+    }
+
+    fn is_low(&self) -> bool {
+        self.bytes <= self.bytes_max / 2
+    }
+
+    fn has_indexed_until(&self, time: Wall) -> bool {
+        self.index.first().is_some_and(|first| first.due <= time)
+    }
+
+    /// Whether more records come before all unread ones than the window holds.
+    fn has_backlog(&self) -> bool {
+        self.index.first().is_some_and(|first| self.head.is_before_unread(first))
     }
 
     fn can_advance(&self) -> bool {
-        self.head < self.end
+        self.head.next() < self.end
     }
 
     /// A read passes a batch with these offsets next.
@@ -108,16 +223,18 @@ impl Window {
 
     /// A read has passed these offsets of a batch. The caller then offers the record at the last one, if there is any.
     pub fn pass(&mut self, offsets: Range<Offset>, appended: Wall) {
-        self.spilled.pass(&offsets, appended);
-        if offsets.contains(&self.head) && self.can_advance() {
-            (self.head, self.head_time) = (offsets.end, self.head_time.max(Some(appended)));
+        // The census reads a whole backlog. Its records are in order already, and must not fill
+        // the index.
+        if self.can_advance() && !self.has_backlog() {
+            self.head.pass(offsets, appended);
         }
     }
 
     /// Notes the key of an unfinished record. Returns false if the record waits for its key, or if the head has not passed it yet.
     pub fn admit(&mut self, Rank { due, offset }: Rank, record: &Record<'_>) -> bool {
         match (&mut self.keys, record.key) {
-            _ if offset >= self.head => false,
+            _ if self.loads.get(offset).is_some() => true,
+            _ if offset >= self.head.next() => false,
             (Some(keys), Some(key)) if !is_planted(Bug::KeyOrderIgnored) => {
                 let waiting = || WaitingRecord { due, record: copy(offset, record) };
                 keys.admit(offset, hash_of(key), QueueRecord::heap_bytes_of(record), waiting)
@@ -129,7 +246,7 @@ impl Window {
     /// As [`Self::admit`], for a record without its contents. It must have an attempt, so that the window never offers it.
     pub fn hold_key(&mut self, key: Hash, record: QueueRecord, now: Wall) {
         if let Some(keys) = &mut self.keys
-            && record.offset < self.head
+            && record.offset < self.head.next()
         {
             let offset = record.offset;
             let bytes = record.heap_bytes();
@@ -137,48 +254,83 @@ impl Window {
         }
     }
 
-    /// Takes or spills an admitted record that was never delivered. Offering it again does no harm.
-    pub fn offer(&mut self, rank: Rank, now: Wall, copy: impl FnOnce() -> QueueRecord) {
-        if self.records.contains_key(&rank.offset) {
+    /// Takes an admitted record that was never delivered, or notes it in the index. Offering it
+    /// again does no harm.
+    pub fn offer(&mut self, record: Indexed, now: Wall, copy: impl FnOnce() -> QueueRecord) {
+        let offset = record.rank.offset;
+        if let Some(load) = self.loads.remove(offset) {
+            // The record keeps its first rank. After a clock's error a second reading may differ.
+            self.bytes -= load.bytes;
+            return self.insert(load.rank, copy());
+        }
+        if self.records.contains_key(&offset) || self.index_for(offset).contains(offset) {
             return;
         }
-        if self.spilled.takes(rank, now) {
-            return self.spilled.insert(rank);
+
+        let is_behind_index = self.index.first().is_some_and(|first| first < record.rank);
+        if is_behind_index || record.rank.due > later(now, HOLD_MS_MAX) {
+            self.index_for(offset).insert(record);
+        } else {
+            self.insert(record.rank, copy());
         }
-        let record = copy();
+    }
+
+    fn insert(&mut self, rank: Rank, record: QueueRecord) {
         self.bytes += record.heap_bytes();
         self.order.insert(rank);
         self.records.insert(rank.offset, WaitingRecord { due: rank.due, record });
-        invariant!(self.order.len() == self.records.len(), "a record has one rank");
         self.trim();
     }
 
-    /// Spills the records with the highest ranks, until at most one reaches beyond the limit.
     fn trim(&mut self) {
-        while self.bytes > self.bytes_max
-            && let Some(&last) = self.order.last()
-            && let Some(record) = self.get(last.offset)
-            && self.bytes - record.heap_bytes() >= self.bytes_max
-        {
-            self.take(last.offset);
-            self.spilled.insert(last);
+        while let Some(last) = self.surplus() {
+            self.move_to_index(last.offset);
         }
     }
 
-    /// The due records in order, as long as no record outside the window can rank lower.
+    /// The record with the highest rank, if the others fill the window without it.
+    fn surplus(&self) -> Option<Rank> {
+        if self.bytes <= self.bytes_max {
+            return None;
+        }
+        let last = self.find(self.order.last()?.offset)?;
+        (self.bytes - last.bytes >= self.bytes_max).then_some(last.rank)
+    }
+
+    fn move_to_index(&mut self, offset: Offset) {
+        if let Some(record) = self.find(offset) {
+            self.take(offset);
+            self.index_for(offset).insert(record);
+        }
+    }
+
+    fn index_for(&mut self, offset: Offset) -> &mut DueIndex {
+        if offset < self.reachable_start { &mut self.unreachable } else { &mut self.index }
+    }
+
+    /// A record in the window, loaded or not.
+    fn find(&self, offset: Offset) -> Option<Indexed> {
+        self.records.get(&offset).map(WaitingRecord::indexed).or_else(|| self.loads.get(offset))
+    }
+
+    /// The due time of a record in the window or in the index.
+    pub fn due_of(&self, offset: Offset) -> Option<Wall> {
+        self.find(offset).map(|record| record.rank.due).or_else(|| self.index.due_of(offset))
+    }
+
+    /// The due records in order, as long as they are loaded and no unread record can rank lower.
     pub fn available(&self, now: Wall) -> impl Iterator<Item = Offset> {
-        let until = if self.can_advance() { self.head_time.min(Some(now)) } else { Some(now) };
-        let spilled = self.spilled.lower_bound();
         let is_next = move |rank: &&Rank| {
-            Some(rank.due) <= until && spilled.is_none_or(|bound| **rank < bound)
+            let is_certain = !self.can_advance() || self.head.is_before_unread(**rank);
+            rank.due <= now && is_certain && self.loads.get(rank.offset).is_none()
         };
         self.order.iter().take_while(is_next).map(|rank| rank.offset)
     }
 
-    /// Whether further reads may find a record that is due.
+    /// Whether further reads may find a record that is due, if none is available.
     pub fn may_find_more(&self, now: Wall) -> bool {
         self.can_advance()
-            || self.spilled.lower_bound().is_some_and(|bound| bound.due <= now)
+            || self.next_due().is_some_and(|due| due <= now)
             || self.keys.as_ref().is_some_and(Keys::has_starved)
     }
 
@@ -186,14 +338,19 @@ impl Window {
         self.records.get(&offset).map(|waiting| &waiting.record)
     }
 
-    /// Removes a record for its delivery. Its key stays held.
+    /// Removes a record from the window, and returns its contents if they are loaded. Its key stays
+    /// held.
     pub fn take(&mut self, offset: Offset) -> Option<QueueRecord> {
-        let WaitingRecord { due, record } = self.records.remove(&offset)?;
-        self.order.remove(&Rank { due, offset });
-        self.bytes -= record.heap_bytes();
-        invariant!(self.order.len() == self.records.len(), "a rank leaves with its record");
-        invariant!(!self.records.is_empty() || self.bytes == 0);
-        Some(record)
+        let loaded = self.records.remove(&offset);
+        let Indexed { rank, bytes } = match &loaded {
+            Some(waiting) => waiting.indexed(),
+            None => self.loads.remove(offset)?,
+        };
+        let had_rank = self.order.remove(&rank);
+        self.bytes -= bytes;
+        invariant!(had_rank, "a rank leaves with its record");
+        invariant!(!self.order.is_empty() || self.bytes == 0);
+        loaded.map(|waiting| waiting.record)
     }
 
     /// Removes finished records. The next records of their keys take their place.
@@ -201,28 +358,42 @@ impl Window {
         while let Some((&offset, _)) = self.records.range(offsets.clone()).next() {
             self.take(offset);
         }
+        while let Some(offset) = self.loads.first_in(offsets.clone()) {
+            self.take(offset);
+        }
+        self.index.extract(offsets.clone());
+        self.unreachable.extract(offsets.clone());
+
         let Some(keys) = &mut self.keys else { return };
-        for WaitingRecord { due, record } in keys.on_finished(offsets, progress) {
+        for next in keys.on_finished(offsets, progress) {
             // A blocked record has an attempt if it was delivered before the queue got its order by key.
-            if progress.attempts.get(record.offset).is_none() {
-                self.offer(Rank { due, offset: record.offset }, now, || record);
+            if progress.attempts.get(next.record.offset).is_none() {
+                self.offer(next.indexed(), now, || next.record);
             }
         }
     }
 
-    /// The earliest due time in memory.
+    /// The due time of the next record among those that the head has passed.
     pub fn next_due(&self) -> Option<Wall> {
-        self.order.first().map(|rank| rank.due)
+        self.first().map(|rank| rank.due)
     }
 
-    /// The earliest due time of the records that the window has read, in memory or spilled.
+    fn first(&self) -> Option<Rank> {
+        self.order.first().copied().or(self.index.first())
+    }
+
+    /// The same with the records that cannot be read now.
     pub fn earliest_due(&self) -> Option<Wall> {
-        self.next_due().into_iter().chain(self.spilled.lower_bound().map(|rank| rank.due)).min()
+        self.next_due().into_iter().chain(self.unreachable.first().map(|rank| rank.due)).min()
     }
 
-    /// Whether the log has records below this offset that the window has not seen.
-    pub fn has_unread(&self, end: Offset) -> bool {
-        self.head < end
+    /// Number of offsets from the head up to `end`.
+    pub fn unread_count(&self, end: Offset) -> u64 {
+        end.0.saturating_sub(self.head.next().0)
+    }
+
+    pub fn index_bytes(&self) -> usize {
+        self.index.bytes() + self.unreachable.bytes()
     }
 
     fn blocked_bytes(&self) -> usize {
@@ -231,7 +402,7 @@ impl Window {
 
     /// Estimate of the heap bytes besides the contents of records.
     pub fn state_bytes(&self) -> usize {
-        self.spilled.bytes() + self.keys.as_ref().map_or(0, Keys::state_bytes)
+        self.index_bytes() + self.keys.as_ref().map_or(0, Keys::state_bytes)
     }
 
     /// Estimate of the heap bytes of the records.

@@ -65,6 +65,7 @@ impl Counters<'_> {
         let usage = self.queues.usage();
         visit("queues_loaded", usage.queues as u64);
         visit("queues_stalled", usage.stalled_queues as u64);
+        visit("queue_records_held_back", usage.held_back_records);
         visit("queue_state_bytes", usage.state_bytes as u64);
         visit("queue_cached_bytes", usage.cached_bytes as u64);
         self.coordinators.each_counter(cx, &mut visit);

@@ -1,5 +1,6 @@
 //! Tests of one queue without a shard. This file has the rig that they share.
 
+mod delays;
 mod leasing;
 mod model;
 mod order;
@@ -117,6 +118,7 @@ impl Rig {
         let Some(WantedRead { from, .. }) = self.queue.next_read(cx, true) else {
             return false;
         };
+        assert!(from >= self.queue.window.reachable_start());
         let (offsets, time, bytes) =
             &self.batches[self.batches.partition_point(|(offsets, ..)| offsets.end <= from)];
         self.queue.on_batch(

@@ -181,7 +181,13 @@ fn compare_with_model(seed: u64) {
                     );
                 }
             }
-            85..95 => {
+            // The bucket is absent for a moment. Afterwards the order must hold again.
+            85 => {
+                rig.queue.set_reachable_start(Offset(random.below(model.jobs.len() as u64 + 1)));
+                (0..random.below(8)).for_each(|_| _ = rig.step());
+                rig.queue.set_reachable_start(Offset(0));
+            }
+            86..95 => {
                 rig.pass(1 << random.below(13));
                 model.expire_leases(rig.world.now.wall.0);
             }

@@ -11,6 +11,7 @@
 //!
 //! This file schedules the runs. `requests` executes a request, and `partition` a run. `charges` divides the memory.
 
+mod bucket_read;
 mod charges;
 pub mod dead_letters;
 mod feed;
@@ -52,12 +53,17 @@ use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// A partition runs at least this often: for retention, sweeps, overdue replies and the end of its leadership.
+/// A partition runs at least this often: for retention, refills, overdue replies and the end of its leadership.
 const TICK: Nanos = Nanos::from_millis(200);
 /// Replaces the tick while the journal waits for room in the log.
 const BUSY_TICK: Nanos = Nanos::from_millis(5);
 /// A host without requests and leases is dropped after this time.
 const UNUSED: Nanos = Nanos::from_secs(60);
+/// Replaces `UNUSED` for a large index of due times, which only a read of all its records brings
+/// back. A worker may come by only once a day.
+const UNUSED_WITH_INDEX: Nanos = Nanos::from_secs(25 * 3_600);
+/// About a thousand records.
+const LARGE_INDEX_BYTES: usize = 16 << 10;
 /// Replaces `UNUSED` for queues beyond their account's share, which a tool of another account may have loaded.
 const UNUSED_BEYOND_SHARE: Nanos = Nanos::from_secs(2);
 /// Partitions that one turn takes from the schedule. The ticks of thousands can be due at once.
@@ -251,7 +257,9 @@ impl HostedPartition {
 
     fn is_unused(&self, now: Monotonic) -> bool {
         let queues = self.host.machine();
-        let is_overdue = self.used_at + UNUSED <= now
+        let has_large_index = queues.index_bytes() >= LARGE_INDEX_BYTES;
+        let unused_max = if has_large_index { UNUSED_WITH_INDEX } else { UNUSED };
+        let is_overdue = self.used_at + unused_max <= now
             || self.used_at + UNUSED_BEYOND_SHARE <= now
                 && queues.is_idle_beyond_share(now, &self.charge);
         is_overdue && !self.host.is_busy() && queues.is_at_rest()

@@ -9,8 +9,8 @@ use corelog_base::io::task::Pending;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
 use corelog_controller::{Change, State, Topic};
 use corelog_coordinator::queue::{
-    Availability, Context, DeletedQueues, Grant, Journal, Progress, Queue, Record, Refused,
-    Removal, Replay, WantedRead,
+    Availability, Context, DeletedQueues, Grant, Journal, Progress, Queue, READ_BYTES_MAX, Record,
+    Refused, Removal, Replay, WantedRead,
 };
 use corelog_health::report::Fault;
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -18,6 +18,7 @@ use corelog_protocol::message::{
     QueueDescribeReply, QueueFetchReply, QueueRecord, QueueReply, QueueSettings,
 };
 
+use super::bucket_read::BucketRead;
 use super::charges::QueueCharges;
 use super::dead_letters::{DeadLetters, Stall};
 use super::feed::{BatchPart, NotFed, feed};
@@ -39,9 +40,8 @@ use crate::step::loan::Loan;
 use crate::step::offload::TaskOwner;
 use crate::wire::Connections;
 
-/// Bounds of one read of a queue's records.
+/// Lower bound of one read of a queue's records.
 const READ_BYTES_MIN: usize = 16 << 10;
-const READ_BYTES_MAX: usize = 256 << 10;
 /// Runs are 200 ms apart at most. A longer pause means that the process was stopped, or that the journal took no changes.
 const PAUSE_MAX: Nanos = Nanos::from_millis(250);
 
@@ -75,6 +75,7 @@ pub struct ActiveQueue {
     pub waiters: Waiters,
     pub workers: Workers,
     pub charges: QueueCharges,
+    bucket_read: Option<BucketRead>,
     stall: Stall,
     problems: Problems,
     /// Version of the metadata whose group configs the queue has. `None`: they must be applied again.
@@ -91,6 +92,7 @@ impl ActiveQueue {
             waiters,
             workers,
             stall,
+            bucket_read: None,
             configs_version: None,
         }
     }
@@ -116,6 +118,58 @@ impl ActiveQueue {
     ) {
         self.queue.configure(context, settings, owner);
         self.configs_version = None;
+    }
+
+    /// Lets the queue pass the records in the bucket while its read of them is slow.
+    fn follow_bucket(&mut self, context: &Context<'_>, lane: &Lane) {
+        // An operator may have canceled the record whose object is missing.
+        self.bucket_read.take_if(|read| self.queue.is_finished(read.offset()));
+
+        let slow_read =
+            self.bucket_read.as_ref().filter(|read| read.is_slow(context.now.monotonic));
+        let start = slow_read.and_then(|_| lane.log().disk_start(context.partition));
+        self.queue.set_reachable_start(start.unwrap_or_default());
+    }
+
+    /// Returns the reader of the queue's next read. `None`: it needs none, or waits for the bucket.
+    fn start_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        context: &Context<'_>,
+        lane: &mut Lane,
+    ) -> Option<Reader> {
+        let partition = context.partition;
+        let wanted = self.queue.next_read(context, self.charges.may_read(cx));
+        if wanted.is_none() && self.bucket_read.is_none() {
+            return None;
+        }
+
+        // The entries are in memory twice: as they were read, and as records of the window.
+        let mut reader = Reader::Idle;
+        if !cx.can_hold(2 * READ_BYTES_MAX) {
+            reader.pause(cx.now.monotonic);
+            return Some(reader);
+        }
+
+        let mut wanted = wanted.map(|read| WantedRead {
+            bytes: read.bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX),
+            ..read
+        });
+        if let Some(evicted) =
+            wanted.take_if(|read| lane.log().is_in_bucket((partition, 0), read.from))
+        {
+            self.bucket_read.get_or_insert(BucketRead::new(evicted, cx.now.monotonic));
+        }
+        if let Some(done) =
+            self.bucket_read.as_mut().and_then(|read| read.poll(cx, lane, partition))
+        {
+            self.bucket_read = None;
+            return Some(done);
+        }
+
+        let WantedRead { from, bytes } = wanted?;
+        reader.start(cx, lane, ReadOwner::Queues(partition), partition, from, bytes);
+        Some(reader)
     }
 
     pub fn restart(&mut self, context: &mut Context<'_>, start: Offset, removal: &Removal) {
@@ -214,8 +268,10 @@ impl StateMachine for PartitionQueues {
 impl PartitionQueues {
     /// The earliest future time at which a queue or a waiting request needs a run.
     pub fn next_deadline(&self, now: Now) -> Option<Monotonic> {
-        let deadlines = self.queues.values().flat_map(|ActiveQueue { queue, waiters, .. }| {
-            [queue.next_deadline(now), waiters.next_deadline(now.monotonic)]
+        let deadlines = self.queues.values().flat_map(|active| {
+            let poll_at =
+                active.bucket_read.as_ref().and_then(|read| read.next_deadline(now.monotonic));
+            [active.queue.next_deadline(now), active.waiters.next_deadline(now.monotonic), poll_at]
         });
         deadlines.flatten().filter(|at| *at > now.monotonic).min()
     }
@@ -245,6 +301,11 @@ impl PartitionQueues {
         sum
     }
 
+    /// Estimate of the heap bytes of all indexes of due times.
+    pub fn index_bytes(&self) -> usize {
+        self.queues.values().map(|active| active.queue.index_bytes()).sum()
+    }
+
     pub fn has_problems(&self) -> bool {
         self.queues.values().any(|active| active.problems.has_any())
     }
@@ -254,7 +315,7 @@ impl PartitionQueues {
         let now = cx.now.monotonic;
         let mut faults = Vec::new();
         for (name, ActiveQueue { queue, stall, problems, .. }) in &self.queues {
-            faults.extend(problems.faults(now, topic, index, name));
+            faults.extend(problems.faults(cx, topic, index, name));
             if stall.is_reported() {
                 let (name, topic) = (Box::from(&**name), topic.name.clone());
                 faults.push(Fault::DeadLettersStalled { name, topic, index });
@@ -284,6 +345,7 @@ impl PartitionQueues {
         };
         for active @ ActiveQueue { queue, waiters, stall, .. } in self.queues.values() {
             usage.stalled_queues += usize::from(stall.is_reported());
+            usage.held_back_records += active.problems.held_back_records();
             usage.state_bytes += active.state_bytes();
             usage.cached_bytes += queue.cached_bytes();
             usage.request_bytes += waiters.bytes();
@@ -341,6 +403,9 @@ impl PartitionQueuesHandler<'_> {
         // Expired leases, the completed read and finished rejections can all make records available. So they go first.
         if is_writable {
             self.refresh(cx);
+            for active in self.state.queues.values_mut() {
+                active.follow_bucket(&self.context, lane);
+            }
             self.on_found(cx, lane, found, part);
             for ActiveQueue { queue, workers, stall, .. } in self.state.queues.values_mut() {
                 workers.end_graces(&mut self.context, queue);
@@ -458,7 +523,7 @@ impl PartitionQueuesHandler<'_> {
     fn serve_waiters(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, may_lease: bool) {
         let context = &mut self.context;
         for (name, ActiveQueue { queue, waiters, workers, charges, .. }) in &mut self.state.queues {
-            queue.advance_window(context.now.wall);
+            queue.advance_window();
             while let Some((fetch, grant)) = waiters.serve_fetch(context, queue, may_lease) {
                 let Fetch { caller, connection, fetcher, refused, arrived_at, .. } = fetch;
                 if let Some((worker, connection)) = fetcher.worker.zip(connection) {
@@ -496,23 +561,19 @@ impl PartitionQueuesHandler<'_> {
     /// Starts the read of the next queue that needs one. Queues take turns in the order of their names.
     fn start_read(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
         let PartitionQueues { queues, reader, reading, .. } = &mut *self.state;
-        let wanted = queues.iter_mut().filter_map(|(name, active)| {
-            Some((name, active.queue.next_read(&self.context, active.charges.may_read(cx))?))
-        });
-        // False sorts first: names behind the latest reader win, and then the turn starts again at the first name.
-        let Some((name, WantedRead { from, bytes })) =
-            wanted.min_by_key(|(name, _)| **name <= *reading)
-        else {
-            return;
-        };
-        *reading = Arc::clone(name);
-        // The entries are in memory twice: as they were read, and as records of the window.
-        if !cx.can_hold(2 * READ_BYTES_MAX) {
-            return reader.pause(cx.now.monotonic);
+
+        // The names behind the latest reader go first, and then the turn starts again.
+        for is_behind in [true, false] {
+            for (name, active) in queues.iter_mut() {
+                if (*name > *reading) == is_behind
+                    && let Some(started) = active.start_read(cx, &self.context, lane)
+                {
+                    *reader = started;
+                    *reading = Arc::clone(name);
+                    return;
+                }
+            }
         }
-        let partition = self.context.partition;
-        let bytes = bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
-        reader.start(cx, lane, ReadOwner::Queues(partition), partition, from, bytes);
     }
 
     /// Holds a reply without a lease until the journal is committed as far as it reaches now.

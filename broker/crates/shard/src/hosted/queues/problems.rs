@@ -1,9 +1,12 @@
 //! Watches one queue for the problems that the health reports.
 
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::Topic;
 use corelog_coordinator::queue::{Context, Queue};
 use corelog_health::report::Fault;
+
+use crate::Cx;
 
 /// A queue is often out of memory for a moment, until its workers have finished a few jobs.
 const OUT_OF_MEMORY_AFTER: Nanos = Nanos::from_secs(10);
@@ -13,6 +16,7 @@ const LOSS_REPORTED_FOR: Nanos = Nanos::from_secs(600);
 #[derive(Debug)]
 pub struct Problems {
     out_of_memory_since: Option<Monotonic>,
+    unread_count: u64,
     expired: Losses,
     unreadable: Losses,
 }
@@ -30,6 +34,7 @@ impl Problems {
     pub fn new(queue: &Queue) -> Self {
         Self {
             out_of_memory_since: None,
+            unread_count: 0,
             expired: Losses::new(queue.expired_total()),
             unreadable: Losses::new(queue.unreadable_total()),
         }
@@ -39,8 +44,14 @@ impl Problems {
         let now = context.now.monotonic;
         self.out_of_memory_since =
             queue.is_out_of_memory(context).then(|| self.out_of_memory_since.unwrap_or(now));
+        self.unread_count = queue.unread_count(context);
         self.expired.observe(now, queue.expired_total());
         self.unreadable.observe(now, queue.unreadable_total());
+    }
+
+    /// Number of records that the queue has not read, because it is out of memory.
+    pub fn held_back_records(&self) -> u64 {
+        if self.out_of_memory_since.is_some() { self.unread_count } else { 0 }
     }
 
     /// Whether dropping the queue from memory would end a finding early.
@@ -49,11 +60,18 @@ impl Problems {
     }
 
     /// `index`: the number of the partition in its topic.
-    pub fn faults(&self, now: Monotonic, topic: &Topic, index: u32, name: &str) -> Vec<Fault> {
+    pub fn faults(&self, cx: &Cx<'_>, topic: &Topic, index: u32, name: &str) -> Vec<Fault> {
+        let now = cx.now.monotonic;
         let mut faults = Vec::new();
         if self.out_of_memory_since.is_some_and(|since| since + OUT_OF_MEMORY_AFTER <= now) {
             let (name, topic) = (name.into(), topic.name.clone());
-            faults.push(Fault::QueueOutOfMemory { name, topic, index });
+            let records = self.unread_count;
+            // A broker of release 0.4.0 would drop a whole report that has the number.
+            if records > 0 && cx.view.state().settings().version >= CLUSTER_VERSION_0_5 {
+                faults.push(Fault::QueueHoldsBack { name, topic, index, records });
+            } else {
+                faults.push(Fault::QueueOutOfMemory { name, topic, index });
+            }
         }
 
         // Compaction removes only jobs that a later one replaces, which is the purpose of such a topic.

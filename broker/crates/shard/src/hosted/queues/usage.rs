@@ -16,6 +16,8 @@ pub struct Usage {
     pub queues: usize,
     /// Queues whose dead letters have waited long for a partition.
     pub stalled_queues: usize,
+    /// Records that their queues have not read, for lack of memory.
+    pub held_back_records: u64,
     pub state_bytes: usize,
     /// Records that could be read again.
     pub cached_bytes: usize,
@@ -35,6 +37,8 @@ impl Usage {
         cx.release(old.bytes());
         self.queues = self.queues + new.queues - old.queues;
         self.stalled_queues = self.stalled_queues + new.stalled_queues - old.stalled_queues;
+        self.held_back_records =
+            self.held_back_records + new.held_back_records - old.held_back_records;
         self.state_bytes = self.state_bytes + new.state_bytes - old.state_bytes;
         self.cached_bytes = self.cached_bytes + new.cached_bytes - old.cached_bytes;
         self.request_bytes = self.request_bytes + new.request_bytes - old.request_bytes;

@@ -13,6 +13,7 @@ mod conversation;
 mod copies;
 mod data;
 mod dead_letters;
+mod delayed_jobs;
 mod delete_records;
 mod empty_disks;
 mod fetch_sessions;

@@ -52,8 +52,8 @@ impl Plan {
 
     /// Lower bound for the window of a queue.
     ///
-    /// A queue reads its delayed jobs again whenever it refills its window. With room for one job, a flood of 30 MB so
-    /// takes gigabytes of reads. The disks serve these before the run's deadline, and a bucket cannot.
+    /// A queue reads a whole extent of the bucket for the jobs of one refill. With room for one job, a
+    /// flood so takes a request for each job, and may not end before the run's deadline.
     pub fn window_bytes_min(&self) -> u32 {
         match self.bucket {
             None => 0,

@@ -4,6 +4,7 @@ mod claims;
 mod compaction;
 mod deletion;
 mod last_copy;
+mod outage;
 mod planted;
 mod points;
 mod public_reports;

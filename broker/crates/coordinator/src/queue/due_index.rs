@@ -1,0 +1,211 @@
+//! The due times of the records that a queue has read and left in the log, because they come later
+//! than those in its window.
+//!
+//! A record takes 16 bytes here. The records of a *zone* of 1,024 offsets share a sorted list, and
+//! a tree has the first record of each list. So both a rank and an offset are found quickly.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use corelog_base::io::time::Wall;
+use corelog_protocol::ids::Offset;
+
+use super::due::Rank;
+
+const ZONE_OFFSETS: u64 = 1_024;
+/// Estimate of the heap bytes of a zone besides its list.
+const ZONE_BYTES: usize = 320;
+
+/// A record without its contents.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Indexed {
+    pub rank: Rank,
+    /// The heap bytes that its contents will take.
+    pub bytes: usize,
+}
+
+#[derive(Debug, Default)]
+pub struct DueIndex {
+    /// By their first offsets. No zone is empty.
+    zones: BTreeMap<Offset, Zone>,
+    /// The lowest rank of each zone.
+    firsts: BTreeSet<Rank>,
+    heap_bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Zone {
+    /// Sorted.
+    entries: VecDeque<Entry>,
+    /// A bit for each slot that has an entry.
+    slots: [u64; ZONE_OFFSETS as usize / 64],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Entry {
+    due: Wall,
+    /// The record's offset, counted from the start of its zone.
+    slot: u16,
+    bytes: u32,
+}
+
+/// Returns the start of an offset's zone, and its slot there.
+fn place_of(offset: Offset) -> (Offset, u16) {
+    let slot = offset.0 % ZONE_OFFSETS;
+    (Offset(offset.0 - slot), slot as u16)
+}
+
+impl DueIndex {
+    /// Adds a record that the index does not have.
+    pub fn insert(&mut self, record: Indexed) {
+        let (start, slot) = place_of(record.rank.offset);
+        let bytes = u32::try_from(record.bytes).unwrap_or(u32::MAX);
+        self.change_zone(start, |zone| zone.insert(Entry { due: record.rank.due, slot, bytes }));
+    }
+
+    pub fn contains(&self, offset: Offset) -> bool {
+        let (start, slot) = place_of(offset);
+        self.zones.get(&start).is_some_and(|zone| zone.has(slot))
+    }
+
+    pub fn due_of(&self, offset: Offset) -> Option<Wall> {
+        let (start, slot) = place_of(offset);
+        let entry = self.zones.get(&start)?.entries.iter().find(|entry| entry.slot == slot)?;
+        Some(entry.due)
+    }
+
+    pub fn first(&self) -> Option<Rank> {
+        self.firsts.first().copied()
+    }
+
+    pub fn pop_first(&mut self) -> Option<Indexed> {
+        let rank = self.first()?;
+        let (start, _) = place_of(rank.offset);
+        let entry = self.change_zone(start, Zone::pop_first)?;
+        Some(Indexed { rank, bytes: entry.bytes as usize })
+    }
+
+    /// Removes the records with these offsets, and returns them.
+    pub fn extract(&mut self, offsets: Range<Offset>) -> Self {
+        let mut extracted = Self::default();
+        let (mut next, _) = place_of(offsets.start);
+
+        while next < offsets.end
+            && let Some((&start, zone)) = self.zones.range(next..offsets.end).next()
+        {
+            next = start.advance(ZONE_OFFSETS);
+            let slot_of = |offset: Offset| (offset.clamp(start, next).0 - start.0) as u16;
+            let slots = slot_of(offsets.start)..slot_of(offsets.end);
+
+            // Each accepted record comes here, and has left the index long before.
+            if slots.clone().any(|slot| zone.has(slot)) {
+                let part = self.change_zone(start, |zone| zone.extract(slots));
+                extracted.change_zone(start, |zone| *zone = part);
+            }
+        }
+        extracted
+    }
+
+    /// Adds the records of an index that has none in common with this one.
+    pub fn append(&mut self, other: Self) {
+        for (start, added) in other.zones {
+            self.change_zone(start, |zone| {
+                let present = std::mem::replace(zone, added);
+                present.entries.into_iter().for_each(|entry| zone.insert(entry));
+            });
+        }
+    }
+
+    /// Estimate of heap bytes.
+    pub fn bytes(&self) -> usize {
+        self.heap_bytes
+    }
+
+    /// Every change of a zone passes here, which keeps `firsts` and `heap_bytes` true.
+    fn change_zone<T>(&mut self, start: Offset, change: impl FnOnce(&mut Zone) -> T) -> T {
+        let zone = self.zones.entry(start).or_default();
+        let first_before = zone.first(start);
+        self.heap_bytes -= zone.bytes();
+
+        let result = change(zone);
+
+        self.heap_bytes += zone.bytes();
+        let first = zone.first(start);
+        if first != first_before {
+            if let Some(former) = first_before {
+                self.firsts.remove(&former);
+            }
+            self.firsts.extend(first);
+        }
+        if first.is_none() {
+            self.zones.remove(&start);
+        }
+        result
+    }
+}
+
+impl Zone {
+    fn insert(&mut self, entry: Entry) {
+        assert!(!self.has(entry.slot), "a record with two entries would be delivered twice");
+
+        // A list that doubled its capacity could take twice the memory.
+        let len = self.entries.len();
+        if len == self.entries.capacity() {
+            self.entries.reserve_exact((len / 8 + 4).min(ZONE_OFFSETS as usize - len));
+        }
+        self.entries.insert(self.entries.partition_point(|other| *other < entry), entry);
+        self.toggle(entry.slot);
+    }
+
+    fn first(&self, start: Offset) -> Option<Rank> {
+        let entry = self.entries.front()?;
+        Some(Rank { due: entry.due, offset: start.advance(entry.slot.into()) })
+    }
+
+    fn pop_first(&mut self) -> Option<Entry> {
+        let entry = self.entries.pop_front()?;
+        self.toggle(entry.slot);
+        self.shrink();
+        Some(entry)
+    }
+
+    fn extract(&mut self, slots: Range<u16>) -> Self {
+        if slots.len() == ZONE_OFFSETS as usize {
+            return std::mem::take(self);
+        }
+
+        let mut extracted = Self::default();
+        self.entries.retain(|entry| {
+            let is_extracted = slots.contains(&entry.slot);
+            if is_extracted {
+                extracted.insert(*entry);
+            }
+            !is_extracted
+        });
+        extracted.entries.iter().for_each(|entry| self.toggle(entry.slot));
+        self.shrink();
+        extracted
+    }
+
+    fn shrink(&mut self) {
+        let len = self.entries.len();
+        if self.entries.capacity() > len + len / 4 + 8 {
+            self.entries.shrink_to_fit();
+        }
+    }
+
+    fn has(&self, slot: u16) -> bool {
+        self.slots[usize::from(slot / 64)] & (1 << (slot % 64)) != 0
+    }
+
+    fn toggle(&mut self, slot: u16) {
+        self.slots[usize::from(slot / 64)] ^= 1 << (slot % 64);
+    }
+
+    fn bytes(&self) -> usize {
+        if self.entries.is_empty() {
+            return 0;
+        }
+        ZONE_BYTES + self.entries.capacity() * size_of::<Entry>()
+    }
+}

@@ -1,0 +1,64 @@
+//! The records that have a place in the window, and whose contents are still in the log.
+//!
+//! They are read in the order of the log, not by their due times. So one read serves all of them
+//! that share a batch, and neighbors share the pages of the log's index.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use corelog_protocol::ids::Offset;
+
+use super::due_index::Indexed;
+use super::{READ_BYTES_MAX, WantedRead};
+
+/// A read goes on to the next wanted record if no more than this lies between them. A read of its
+/// own would begin about as far in front of that record, at a point of the log's index.
+const GAP_BYTES_MAX: usize = 32 << 10;
+
+#[derive(Debug, Default)]
+pub struct Loads {
+    wanted: BTreeMap<Offset, Indexed>,
+    /// The offset of the latest read. The records below it wait until those above it are loaded.
+    position: Offset,
+}
+
+impl Loads {
+    pub fn insert(&mut self, record: Indexed) {
+        self.wanted.insert(record.rank.offset, record);
+    }
+
+    pub fn get(&self, offset: Offset) -> Option<Indexed> {
+        self.wanted.get(&offset).copied()
+    }
+
+    pub fn first_in(&self, offsets: Range<Offset>) -> Option<Offset> {
+        self.wanted.range(offsets).next().map(|(offset, _)| *offset)
+    }
+
+    pub fn next_read(&mut self) -> Option<WantedRead> {
+        let ahead = self.wanted.range(self.position..).next();
+        let (&from, _) = ahead.or_else(|| self.wanted.first_key_value())?;
+        self.position = from;
+
+        let mut end = from;
+        let mut bytes = 0;
+        for (offset, record) in self.wanted.range(from..) {
+            // The records in a gap are taken to be as large as the one behind it.
+            let gap_bytes = record.bytes.saturating_mul((offset.0 - end.0) as usize);
+            if gap_bytes > GAP_BYTES_MAX || bytes >= READ_BYTES_MAX {
+                break;
+            }
+            bytes += gap_bytes + record.bytes;
+            end = offset.next();
+        }
+        Some(WantedRead { from, bytes })
+    }
+
+    pub fn remove(&mut self, offset: Offset) -> Option<Indexed> {
+        let record = self.wanted.remove(&offset)?;
+        if self.wanted.is_empty() {
+            self.position = Offset(0);
+        }
+        Some(record)
+    }
+}

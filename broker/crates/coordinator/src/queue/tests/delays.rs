@@ -1,0 +1,118 @@
+//! The index of due times: its reads, its bound, and records that cannot be read for a while.
+
+use super::*;
+
+const HOUR_MS: i64 = 3_600_000;
+
+impl Rig {
+    /// Leases and accepts all available records. Returns their offsets.
+    fn drain(&mut self) -> Vec<u64> {
+        let mut offsets = Vec::new();
+        while let Some((offset, _)) = self.lease() {
+            self.ack(offset, self.lease_id, AckAction::Accept);
+            offsets.push(offset);
+        }
+        offsets
+    }
+}
+
+#[test]
+fn delayed_record_is_read_for_its_due_time_and_again_when_it_is_due() {
+    let mut rig = Rig::new(QueueSettings::default());
+    (0..100).for_each(|number| rig.send(&[(None, (1 + number * 37 % 100) * HOUR_MS - 1)]));
+    assert_eq!(rig.drain(), []);
+
+    for hours in 1..=100 {
+        rig.pass(HOUR_MS as u64);
+        assert_eq!((rig.drain().len(), rig.reads), (1, 100 + hours));
+    }
+    assert_eq!(rig.queue.index_bytes(), 0);
+}
+
+#[test]
+fn cancellation_and_new_lease_time_cost_no_read() {
+    let mut rig = Rig::new(QueueSettings::default());
+    rig.send(&[(None, HOUR_MS); 10]);
+    rig.drain();
+
+    rig.queue.edit(&mut rig.world.cx(), EditAction::Cancel, Offset(3)..Offset(5));
+    let settings = QueueSettings { lease_ms: 1_234, ..QueueSettings::default() };
+    rig.queue.configure(&mut rig.world.cx(), settings, Subject::UNSECURED);
+    assert!(!rig.step());
+    assert_eq!((rig.status().delayed, rig.status().uncounted), (8, 0));
+
+    rig.pass(2 * HOUR_MS as u64);
+    assert_eq!(rig.drain(), [0, 1, 2, 5, 6, 7, 8, 9]);
+}
+
+#[test]
+fn census_of_an_undelayed_backlog_does_not_fill_the_index() {
+    let mut rig = Rig::new(QueueSettings { window_bytes: 8 << 10, ..QueueSettings::default() });
+    (0..5).for_each(|_| rig.send(&[(None, 0); 1_000]));
+
+    let cx = &mut rig.world.cx();
+    rig.queue.refresh(cx, Interest { is_observed: true, ..WORKERS });
+    for (offsets, time, bytes) in &rig.batches {
+        let batch = BatchView::check_header(bytes).unwrap();
+        rig.queue.on_batch(cx, offsets.clone(), offsets.start, *time, &batch);
+    }
+    assert_eq!(rig.status().uncounted, 0);
+    assert!(rig.queue.index_bytes() < 1 << 10);
+}
+
+#[test]
+fn idle_queue_keeps_no_index_of_an_undelayed_backlog() {
+    let mut rig = Rig::new(QueueSettings::default());
+    for _ in 0..3 {
+        rig.send(&[(None, 0); 100]);
+        rig.pass(1);
+    }
+    while rig.step() {}
+
+    rig.queue.refresh(&mut rig.world.cx(), Interest::default());
+    assert_eq!((rig.queue.cached_bytes(), rig.queue.index_bytes()), (0, 0));
+    assert_eq!(rig.drain(), Vec::from_iter(0..300));
+}
+
+#[test]
+fn later_records_pass_unreachable_ones_which_follow_when_they_are_back() {
+    for has_new_leader in [false, true] {
+        let mut rig = Rig::new(QueueSettings { backoff_ms: 0, ..QueueSettings::default() });
+        rig.send(&[(None, 0), (None, HOUR_MS)]);
+        assert_eq!(rig.lease(), Some((0, 1)));
+        rig.ack(0, rig.lease_id, AckAction::Release);
+        rig.pass(2 * HOUR_MS as u64);
+        if has_new_leader {
+            rig.fail_over();
+        }
+
+        rig.queue.set_reachable_start(Offset(2));
+        rig.send(&[(None, 0), (None, HOUR_MS)]);
+        assert_eq!(rig.lease(), Some((2, 1)));
+        rig.ack(2, rig.lease_id, AckAction::Release);
+        assert_eq!(rig.drain(), [2]);
+        assert_eq!(rig.status().unfinished(), 3);
+
+        rig.queue.set_reachable_start(Offset(0));
+        rig.reads = 0;
+        assert_eq!((rig.drain(), rig.reads), (vec![0, 1], 1));
+    }
+}
+
+#[test]
+fn record_never_passes_an_unreachable_one_that_may_have_its_key() {
+    let mut rig = Rig::new(QueueSettings { order_by_key: true, ..QueueSettings::default() });
+    rig.send(&[(Some(1), HOUR_MS)]);
+    rig.drain();
+    rig.pass(2 * HOUR_MS as u64);
+
+    rig.queue.set_reachable_start(Offset(1));
+    rig.send(&[(Some(1), 0), (Some(2), 0)]);
+    assert_eq!(rig.drain(), [2]);
+
+    rig.fail_over();
+    rig.queue.set_reachable_start(Offset(1));
+    assert_eq!(rig.drain(), []);
+    rig.queue.set_reachable_start(Offset(0));
+    assert_eq!(rig.drain(), [0, 1]);
+}

@@ -1,0 +1,55 @@
+//! A queue's read of records that only the bucket has. It runs beside the reads from the disks.
+//!
+//! A bucket that answers changes no order of delivery. If a read takes too long, or keeps failing,
+//! the queue goes on with the records on the disks (I29). The read is repeated until it succeeds.
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_coordinator::queue::WantedRead;
+use corelog_protocol::ids::{Offset, PartitionId};
+
+use crate::Cx;
+use crate::hosted::reader::Reader;
+use crate::lanes::lane::{Lane, ReadOwner};
+
+/// A first read needs about ten requests in a row, each of some tens of milliseconds.
+const SLOW_AFTER: Nanos = Nanos::from_secs(1);
+
+#[derive(Debug)]
+pub struct BucketRead {
+    wanted: WantedRead,
+    begun_at: Monotonic,
+    reader: Reader,
+}
+
+impl BucketRead {
+    pub fn new(wanted: WantedRead, now: Monotonic) -> Self {
+        Self { wanted, begun_at: now, reader: Reader::Idle }
+    }
+
+    pub fn offset(&self) -> Offset {
+        self.wanted.from
+    }
+
+    pub fn is_slow(&self, now: Monotonic) -> bool {
+        self.begun_at + SLOW_AFTER <= now
+    }
+
+    /// Asks the log, unless it has just done so. Returns a reader with the result, once there is one.
+    pub fn poll(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: &mut Lane,
+        partition: PartitionId,
+    ) -> Option<Reader> {
+        if self.reader.is_free(cx.now.monotonic) {
+            let WantedRead { from, bytes } = self.wanted;
+            self.reader.start(cx, lane, ReadOwner::Queues(partition), partition, from, bytes);
+        }
+        let is_waiting = matches!(self.reader, Reader::Paused { .. });
+        (!is_waiting).then(|| std::mem::take(&mut self.reader))
+    }
+
+    pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
+        self.reader.next_deadline(now)
+    }
+}
