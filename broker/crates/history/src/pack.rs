@@ -66,9 +66,9 @@ fields!(PackRef { object, first_lsn, end_lsn } if |pack| {
 
 impl Times {
     /// The times of no batch.
-    pub(crate) const NONE: Self = Self { append_time: Wall(i64::MIN), timestamp: Wall(i64::MIN) };
+    pub const NONE: Self = Self { append_time: Wall(i64::MIN), timestamp: Wall(i64::MIN) };
 
-    pub(crate) fn max(self, other: Self) -> Self {
+    pub fn max(self, other: Self) -> Self {
         Self {
             append_time: self.append_time.max(other.append_time),
             timestamp: self.timestamp.max(other.timestamp),

@@ -9,8 +9,8 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
 
 use crate::{
-    Bucket, Catalog, CatalogRef, LaneFolder, ObjectId, ObjectKind, ObjectRef, PackBuilder, Root,
-    StoredPack, Table, claim,
+    Bucket, Catalog, CatalogRef, Index, LaneFolder, ObjectId, ObjectKind, ObjectRef, PackBuilder,
+    Root, StoredPack, Table, claim,
 };
 
 pub type AbortedRanges = BTreeMap<PartitionId, Vec<AbortedRange>>;
@@ -46,6 +46,11 @@ impl Upload {
 
     fn next_id(&mut self) -> ObjectId {
         ObjectId { number: self.number, nonce: self.random.next_u64() }
+    }
+
+    /// The history under an earlier root. Its cache has no bound, so it is only for a few lookups.
+    pub fn index(&self, root: ObjectRef) -> Index {
+        Index::new(self.bucket.clone(), self.folder, root, usize::MAX)
     }
 
     /// Reads the previous root.

@@ -15,7 +15,7 @@ use corelog_base::codec::{
     DecodeError, Reader, Writer, fields, read_offset, read_optional, write_optional,
 };
 use corelog_base::io::time::Wall;
-use corelog_history::{LaneFolder, ObjectRef};
+use corelog_history::{LaneFolder, ObjectRef, Times};
 use corelog_protocol::ids::{ClusterId, LaneId, Lsn, Offset, PartitionId};
 
 use super::POSITION_MAX;
@@ -23,7 +23,7 @@ use super::POSITION_MAX;
 const FORMAT: u8 = 1;
 /// Upper bounds for the size of an image, in bytes. The fixed part includes the sections that its checkpoint then always has.
 const FIXED_BYTES: usize = 256;
-const PARTITION_BYTES: usize = 32;
+const PARTITION_BYTES: usize = 52;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TierImage {
@@ -79,12 +79,15 @@ pub struct TierPartition {
     pub end: Offset,
     /// The renewal has put a batch into the new backup, so it cannot add later ones to the history.
     pub is_in_renewal: bool,
+    /// No live batch below the local start has later times, so a lookup of a later one needs no
+    /// bucket. `None`: unknown, as after a restore or before cluster version 4.
+    pub evicted_times: Option<Times>,
 }
 
 fields!(Backup { generation, erased, bytes, renewed_bytes, renewed_at });
 fields!(Renewal { position, generation, erased });
 fields!(TierPartition {
-    local_start, history_end, end(read_offset), is_in_renewal
+    local_start, history_end, end(read_offset), is_in_renewal, evicted_times(read_later, write_later)
 } if |partition| partition.local_start <= partition.history_end && partition.history_end <= partition.end);
 fields!(TierImage {
     chain,
@@ -98,6 +101,13 @@ fields!(TierImage {
 } if |image| image.uploaded_end.0 <= POSITION_MAX && image.number() < POSITION_MAX);
 
 type ByPartition = BTreeMap<PartitionId, TierPartition>;
+
+/// The evicted times follow behind the image, which so keeps the bytes of release 0.4.0.
+fn read_later(_: &mut Reader<'_>) -> Result<Option<Times>, DecodeError> {
+    Ok(None)
+}
+
+fn write_later(_: &mut Writer, _: &Option<Times>) {}
 
 fn read_partitions(reader: &mut Reader<'_>) -> Result<ByPartition, DecodeError> {
     Ok(reader.get::<Vec<(PartitionId, TierPartition)>>()?.into_iter().collect())
@@ -130,12 +140,21 @@ impl TierImage {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::new(FORMAT, 0);
         writer.put(self);
+        for (id, listed) in &self.partitions {
+            if let Some(times) = listed.evicted_times {
+                writer.put(&(*id, times));
+            }
+        }
         writer.finish()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (_, mut reader) = Reader::new(bytes, FORMAT)?;
-        let image = reader.get()?;
-        reader.finish().map(|()| image)
+        let mut image: Self = reader.get()?;
+        while !reader.is_at_end() {
+            let (id, times): (PartitionId, Times) = reader.get()?;
+            image.partitions.get_mut(&id).ok_or(DecodeError)?.evicted_times = Some(times);
+        }
+        Ok(image)
     }
 }

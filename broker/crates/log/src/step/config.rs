@@ -66,6 +66,8 @@ pub struct BucketAccess {
     /// Changes when an empty bucket replaces a lost one.
     pub founder: ClusterId,
     pub may_evict: bool,
+    /// All brokers can read the times of evicted batches in a lane checkpoint.
+    pub may_list_times: bool,
     /// Local retention of the partitions without their own, in ms.
     pub local_age_ms: u64,
     /// Size at which a pack is stored. An upload holds up to twice as much memory.

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use corelog_base::io::bucket::BucketErrorKind;
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
-use super::rewind;
 use super::uploader::{UploadFailure, Uploader};
 use super::view::LogView;
+use super::{evicted_times, rewind};
 use crate::format::tier::TierImage;
 use crate::state::partitions::Partition;
 use crate::step::{BucketAccess, Common, Tiering};
@@ -48,6 +48,8 @@ pub fn next_tier_image(
         let due = due_for_eviction(log, partition, cutoff, bytes, forced_end).min(limit);
         if due > start {
             let listed = Arc::make_mut(&mut image).partitions.entry(partition.id).or_default();
+            let times = evicted_times::after_eviction(log.segments, partition, listed, due);
+            listed.evicted_times = times.filter(|_| access.may_list_times);
             listed.local_start = due;
             listed.history_end = listed.history_end.max(due);
             listed.end = listed.end.max(due);

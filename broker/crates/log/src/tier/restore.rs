@@ -95,7 +95,10 @@ impl LaneRestore {
         // The history is not copied, so all of it counts as evicted.
         let tier = state.upkeep.tier.take().filter(|tier| tier.root == Some(point.root));
         let mut tier = Arc::unwrap_or_clone(tier.ok_or_else(damaged)?);
-        tier.partitions.values_mut().for_each(|listed| listed.local_start = listed.history_end);
+        for listed in tier.partitions.values_mut() {
+            listed.local_start = listed.history_end;
+            listed.evicted_times = None;
+        }
 
         // The log begins with the oldest epoch that the state knows, since each gap needs an epoch.
         let mut epochs = Epochs::default();

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use corelog_base::io::bucket::{BucketDone, BucketResult};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::view::lane_shard;
 use corelog_history::cut::{CutAddress, CutMessage};
 use corelog_log::BucketAccess;
@@ -51,6 +52,7 @@ pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
         generation: record.is_owner().then_some(record.generation),
         founder: record.founder,
         may_evict: record.may_evict(),
+        may_list_times: cx.view.state().settings().version >= CLUSTER_VERSION_0_5,
         local_age_ms: record.settings.local_retention_ms,
         pack_bytes: pack_bytes(cx),
         bytes_per_second: cx.view.state().settings().copy_bytes_per_second,

@@ -43,6 +43,15 @@ enum Goal {
     },
 }
 
+impl Goal {
+    fn is_later_than(self, times: Times) -> bool {
+        match self {
+            Self::AppendTime { time, .. } => time > times.append_time.0,
+            Self::Timestamp { time, .. } => time > times.timestamp.0,
+        }
+    }
+}
+
 /// The offset that was found. A search by append time also has the LSN and the time of its batch.
 type Answer = Option<(Offset, Option<(Lsn, i64)>)>;
 
@@ -90,6 +99,14 @@ impl BucketReads {
         if !partition.is_in_bucket(start) {
             return Lookup::Found(None);
         }
+
+        // A lookup of a recent time must not wait for the bucket (I29).
+        let image = cx.tail.upkeep.tier.as_ref();
+        let evicted = image.and_then(|image| image.partition(partition.id).evicted_times);
+        if evicted.is_some_and(|times| goal.is_later_than(times)) {
+            return Lookup::Found(None);
+        }
+
         let question =
             Question { partition: partition.id, start, end: partition.local_start_announced, goal };
 

@@ -16,6 +16,7 @@ use corelog_history::{LogStarts, Repacked, Upload, repack};
 use super::Written;
 use crate::format::tier::TierImage;
 use crate::step::BucketAccess;
+use crate::tier::evicted_times;
 use crate::tier::scan::{Uploaded, publish};
 
 #[derive(Debug, Default)]
@@ -39,6 +40,7 @@ pub struct Repack {
     first_catalog: usize,
     is_erasure: bool,
     pack_bytes: usize,
+    may_list_times: bool,
 }
 
 impl Repacks {
@@ -64,7 +66,12 @@ impl Repacks {
         if erasure.is_none() {
             self.next_catalog += 1;
         }
-        Repack { first_catalog, is_erasure: erasure.is_some(), pack_bytes: access.pack_bytes }
+        Repack {
+            first_catalog,
+            is_erasure: erasure.is_some(),
+            pack_bytes: access.pack_bytes,
+            may_list_times: access.may_list_times,
+        }
     }
 
     pub fn on_done(&mut self, repacked: &Repacked) {
@@ -83,14 +90,21 @@ impl Repack {
         generation: u64,
         starts: LogStarts,
     ) -> Result<Written, BucketError> {
-        let Self { first_catalog, is_erasure, pack_bytes } = self;
+        let Self { first_catalog, is_erasure, pack_bytes, may_list_times } = self;
         let mut root = upload.load_root(image.root, generation).await?;
         let history = &mut root.history;
         let repacked =
             repack(&mut upload, history, first_catalog, &starts, is_erasure, pack_bytes).await?;
 
+        // A repack comes regularly also in an idle lane, so it adds the times that a restore or an
+        // upgrade has left unknown.
+        let mut has_changed = repacked.has_changed;
+        if may_list_times && let Some(previous) = image.root {
+            has_changed |= evicted_times::fill_in(&mut image, &upload.index(previous)).await;
+        }
+
         let mut uploaded = None;
-        if repacked.has_changed {
+        if has_changed {
             publish(&mut upload, &mut image, &root).await?;
             uploaded = Some(Uploaded { image: Arc::new(image), point: None });
         }

@@ -1,7 +1,11 @@
 //! Work on new records while the bucket fails or is silent (I29).
 
 use corelog_base::io::time::Nanos;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ErrorCode;
+use corelog_protocol::batch::{BatchBuilder, NewRecord};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{OffsetSearch, OffsetsQuery};
+use corelog_restore::PointChoice;
 
 use super::scene::{FAILOVER, Scene};
 use crate::shard::delayed_jobs::delayed_batch;
@@ -21,6 +25,20 @@ impl Scene {
                 member.world.complete_bucket_order(shard, &pending);
             }
         }
+    }
+
+    fn produce_at(&mut self, timestamp: i64) {
+        let mut builder = BatchBuilder::new(1 << 20, 1);
+        builder.push(&NewRecord { timestamp, ..NewRecord::default() }).unwrap();
+        self.produce_batch(self.partitions[1], builder.finish()).unwrap();
+    }
+
+    fn look_up(&mut self, search: OffsetSearch) -> Result<Option<Offset>, ErrorCode> {
+        let answer = self.query(OffsetsQuery {
+            search: Some(search),
+            ..OffsetsQuery::bounds(self.partitions[1])
+        });
+        answer.error.map_or(Ok(answer.offset_at), Err)
     }
 
     /// Another topic of the same lane, whose fillers evict the records of the second partition.
@@ -53,4 +71,49 @@ fn new_job_passes_an_evicted_delayed_one_which_follows_when_the_bucket_is_back()
         jobs.extend(scene.jobs_after(Nanos(0), partition));
         assert!(jobs.contains(&"the delayed job".into()), "{jobs:?}");
     }
+}
+
+/// Two evictions have taken a record each, with the timestamps 500 and 100.
+fn with_evicted_timestamps() -> Scene {
+    let mut scene = Scene::with_bucket();
+    let neighbor = scene.neighbor();
+    for timestamp in [500, 100] {
+        scene.produce_at(timestamp);
+        scene.evict(neighbor);
+    }
+    scene
+}
+
+/// A new group that starts at the end looks up the time of its creation.
+#[test]
+fn lookup_of_a_later_time_than_all_evicted_ones_needs_no_bucket_after_a_restart() {
+    let mut scene = with_evicted_timestamps();
+    scene.restart_all();
+    scene.begin_outage(false);
+
+    let since_now = OffsetSearch::AppendTime(scene.wall().0);
+    assert_eq!(scene.look_up(since_now), Ok(None));
+    scene.produce_at(600);
+    assert_eq!(scene.look_up(since_now), Ok(Some(Offset(2))));
+    assert_eq!(scene.look_up(OffsetSearch::Timestamp(501)), Ok(Some(Offset(2))));
+
+    // The record on the disks would be a wrong answer.
+    assert_eq!(scene.look_up(OffsetSearch::Timestamp(500)), Err(ErrorCode::StorageUnavailable));
+    scene.end_outage();
+    scene.pass(FAILOVER);
+    assert_eq!(scene.look_up(OffsetSearch::Timestamp(500)), Ok(Some(Offset(0))));
+}
+
+#[test]
+fn restored_cluster_learns_the_evicted_times_from_its_catalogs() {
+    let mut scene = with_evicted_timestamps();
+    scene.produce_at(600);
+    scene.checkpoint();
+    let mut scene = scene.successor(PointChoice::Newest);
+    assert_eq!(scene.look_up(OffsetSearch::Timestamp(600)), Ok(Some(Offset(2))));
+
+    scene.pass(Nanos::from_secs(130));
+    scene.restart_all();
+    scene.begin_outage(false);
+    assert_eq!(scene.look_up(OffsetSearch::Timestamp(601)), Ok(None));
 }
