@@ -11,10 +11,11 @@
 use std::iter::FusedIterator;
 
 use super::error::RecordFault;
-use super::header::BatchHeader;
+use super::header::{BatchFlags, BatchHeader, Compression};
 use super::varint::{
     VARINT_BYTES_MAX, put_varint, take_short_varint, take_varint, unzigzag, varint_bytes, zigzag,
 };
+use crate::ids::ProducerId;
 
 /// Maximum number of headers of a [`NewRecord`].
 pub const HEADERS_PER_RECORD_MAX: usize = 256;
@@ -174,6 +175,27 @@ impl<'a> Record<'a> {
     /// Size of the key, the value and the encoded headers.
     pub fn content_bytes(&self) -> usize {
         nullable_len(self.key) + nullable_len(self.value) + self.headers.bytes.len()
+    }
+
+    /// Decodes a record without its batch. The encoding has only a difference to the batch's time,
+    /// so the caller gives the timestamp.
+    ///
+    /// # Errors
+    /// The bytes do not begin with a valid record.
+    pub fn decode(mut bytes: &'a [u8], timestamp: i64) -> Result<Self, RecordFault> {
+        let any_batch = BatchHeader {
+            compression: Compression::None,
+            flags: BatchFlags::default(),
+            records_len: 0,
+            offsets: u32::MAX,
+            record_count: 1,
+            base_timestamp: 0,
+            max_timestamp: 0,
+            producer_id: ProducerId::NONE,
+            base_sequence: 0,
+            producer_epoch: 0,
+        };
+        Ok(Self { timestamp, ..Self::take(&mut bytes, &any_batch, 0)? })
     }
 
     /// Reads the next record from the front of `bytes`. Checks every part of it, including its headers. The timestamp is

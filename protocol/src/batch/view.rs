@@ -179,7 +179,8 @@ pub struct Records<'a> {
 
 impl<'a> Records<'a> {
     /// The encoded records that were not read yet.
-    pub(crate) const fn rest(&self) -> &'a [u8] {
+    #[must_use]
+    pub const fn rest(&self) -> &'a [u8] {
         self.bytes
     }
 }

@@ -15,6 +15,8 @@ pub struct Excerpt {
     pub batch: Vec<u8>,
     /// The offset delta at which the next excerpt begins.
     pub end_delta: u32,
+    /// Encoded bytes of the records in front of the excerpt.
+    pub skipped_bytes: usize,
 }
 
 impl Codec {
@@ -34,11 +36,14 @@ impl Codec {
         let mut kept = vec![0; BATCH_HEADER_BYTES];
         let mut record_count = 0;
         let mut items = 0;
+        let mut skipped_bytes = 0;
         let mut records = view.records();
         let end_delta = loop {
             let rest = records.rest();
             let Some(Ok(record)) = records.next() else { break view.header().offsets };
+            let encoded = &rest[..rest.len() - records.rest().len()];
             if record.offset_delta < first_delta {
+                skipped_bytes += encoded.len();
                 continue;
             }
 
@@ -46,11 +51,11 @@ impl Codec {
             if record_count > 0 && items > EXCERPT_ITEMS_MAX || kept.len() >= EXCERPT_BYTES {
                 break record.offset_delta;
             }
-            kept.extend_from_slice(&rest[..rest.len() - records.rest().len()]);
+            kept.extend_from_slice(encoded);
             record_count += 1;
         };
 
         BatchHeader { record_count, ..*view.header() }.seal(Compression::None, &mut kept);
-        Ok(Excerpt { batch: kept, end_delta })
+        Ok(Excerpt { batch: kept, end_delta, skipped_bytes })
     }
 }

@@ -9,6 +9,9 @@ use corelog_protocol::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS, millis};
 /// Tolerated clock error. A stored time further in the future is distrusted, and a larger step back counts as a jump.
 const DRIFT_MS_MAX: i64 = 2_000;
 
+/// Bound of due times in both directions, 285,000 years from 1970. The index needs the other bits.
+const DUE_MS_MAX: i64 = (1 << 53) - 1;
+
 /// The position of a record in the order of delivery.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Rank {
@@ -61,7 +64,8 @@ impl Clock {
                 _ => {}
             }
         }
-        self.after(appended, delay_ms).max(Wall(not_before))
+        let due = self.after(appended, delay_ms).max(Wall(not_before));
+        due.clamp(Wall(-DUE_MS_MAX), Wall(DUE_MS_MAX))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The due times of the records that a queue has read and left in the log, because they come later
 //! than those in its window.
 //!
-//! A record takes 16 bytes here. The records of a *zone* of 1,024 offsets share a sorted list, and
+//! A record takes 24 bytes here. The records of a *zone* of 1,024 offsets share a sorted list, and
 //! a tree has the first record of each list. So both a rank and an offset are found quickly.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,6 +11,7 @@ use corelog_base::io::time::Wall;
 use corelog_protocol::ids::Offset;
 
 use super::due::Rank;
+use super::place::Place;
 
 const ZONE_OFFSETS: u64 = 1_024;
 /// Estimate of the heap bytes of a zone besides its list.
@@ -22,6 +23,7 @@ pub struct Indexed {
     pub rank: Rank,
     /// The heap bytes that its contents will take.
     pub bytes: usize,
+    pub place: Option<Place>,
 }
 
 #[derive(Debug, Default)]
@@ -41,16 +43,45 @@ struct Zone {
     slots: [u64; ZONE_OFFSETS as usize / 64],
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Entry {
-    due: Wall,
-    /// The record's offset, counted from the start of its zone.
-    slot: u16,
-    bytes: u32,
+    /// The due time and the *slot*, which is the record's offset within its zone. Sorts as the rank.
+    key: i64,
+    contents: Contents,
+}
+
+const _: () = assert!(size_of::<Entry>() == 24, "a million records must fit into 24 MiB");
+
+#[derive(Clone, Copy, Debug)]
+enum Contents {
+    At(Place),
+    /// The record can only be read with its batch.
+    InBatch {
+        heap_bytes: u32,
+    },
+}
+
+impl Entry {
+    fn new(record: Indexed) -> Self {
+        let (_, slot) = zone_of(record.rank.offset);
+        let heap_bytes = u32::try_from(record.bytes).unwrap_or(u32::MAX);
+        Self {
+            key: record.rank.due.0 * ZONE_OFFSETS as i64 + i64::from(slot),
+            contents: record.place.map_or(Contents::InBatch { heap_bytes }, Contents::At),
+        }
+    }
+
+    fn due(&self) -> Wall {
+        Wall(self.key.div_euclid(ZONE_OFFSETS as i64))
+    }
+
+    fn slot(&self) -> u16 {
+        self.key.rem_euclid(ZONE_OFFSETS as i64) as u16
+    }
 }
 
 /// Returns the start of an offset's zone, and its slot there.
-fn place_of(offset: Offset) -> (Offset, u16) {
+fn zone_of(offset: Offset) -> (Offset, u16) {
     let slot = offset.0 % ZONE_OFFSETS;
     (Offset(offset.0 - slot), slot as u16)
 }
@@ -58,20 +89,30 @@ fn place_of(offset: Offset) -> (Offset, u16) {
 impl DueIndex {
     /// Adds a record that the index does not have.
     pub fn insert(&mut self, record: Indexed) {
-        let (start, slot) = place_of(record.rank.offset);
-        let bytes = u32::try_from(record.bytes).unwrap_or(u32::MAX);
-        self.change_zone(start, |zone| zone.insert(Entry { due: record.rank.due, slot, bytes }));
+        let (start, _) = zone_of(record.rank.offset);
+        self.change_zone(start, |zone| zone.insert(Entry::new(record)));
+    }
+
+    /// Takes the present place of a record that the index has.
+    pub fn update(&mut self, record: Indexed) {
+        let (start, _) = zone_of(record.rank.offset);
+        let entry = Entry::new(record);
+        if let Some(zone) = self.zones.get_mut(&start)
+            && let Ok(at) = zone.entries.binary_search_by_key(&entry.key, |known| known.key)
+        {
+            zone.entries[at] = entry;
+        }
     }
 
     pub fn contains(&self, offset: Offset) -> bool {
-        let (start, slot) = place_of(offset);
+        let (start, slot) = zone_of(offset);
         self.zones.get(&start).is_some_and(|zone| zone.has(slot))
     }
 
     pub fn due_of(&self, offset: Offset) -> Option<Wall> {
-        let (start, slot) = place_of(offset);
-        let entry = self.zones.get(&start)?.entries.iter().find(|entry| entry.slot == slot)?;
-        Some(entry.due)
+        let (start, slot) = zone_of(offset);
+        let entry = self.zones.get(&start)?.entries.iter().find(|entry| entry.slot() == slot)?;
+        Some(entry.due())
     }
 
     pub fn first(&self) -> Option<Rank> {
@@ -80,15 +121,20 @@ impl DueIndex {
 
     pub fn pop_first(&mut self) -> Option<Indexed> {
         let rank = self.first()?;
-        let (start, _) = place_of(rank.offset);
+        let (start, _) = zone_of(rank.offset);
         let entry = self.change_zone(start, Zone::pop_first)?;
-        Some(Indexed { rank, bytes: entry.bytes as usize })
+        Some(match entry.contents {
+            Contents::At(place) => Indexed { rank, bytes: place.heap_bytes(), place: Some(place) },
+            Contents::InBatch { heap_bytes } => {
+                Indexed { rank, bytes: heap_bytes as usize, place: None }
+            }
+        })
     }
 
     /// Removes the records with these offsets, and returns them.
     pub fn extract(&mut self, offsets: Range<Offset>) -> Self {
         let mut extracted = Self::default();
-        let (mut next, _) = place_of(offsets.start);
+        let (mut next, _) = zone_of(offsets.start);
 
         while next < offsets.end
             && let Some((&start, zone)) = self.zones.range(next..offsets.end).next()
@@ -146,25 +192,25 @@ impl DueIndex {
 
 impl Zone {
     fn insert(&mut self, entry: Entry) {
-        assert!(!self.has(entry.slot), "a record with two entries would be delivered twice");
+        assert!(!self.has(entry.slot()), "a record with two entries would be delivered twice");
 
         // A list that doubled its capacity could take twice the memory.
         let len = self.entries.len();
         if len == self.entries.capacity() {
             self.entries.reserve_exact((len / 8 + 4).min(ZONE_OFFSETS as usize - len));
         }
-        self.entries.insert(self.entries.partition_point(|other| *other < entry), entry);
-        self.toggle(entry.slot);
+        self.entries.insert(self.entries.partition_point(|other| other.key < entry.key), entry);
+        self.toggle(entry.slot());
     }
 
     fn first(&self, start: Offset) -> Option<Rank> {
         let entry = self.entries.front()?;
-        Some(Rank { due: entry.due, offset: start.advance(entry.slot.into()) })
+        Some(Rank { due: entry.due(), offset: start.advance(entry.slot().into()) })
     }
 
     fn pop_first(&mut self) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
-        self.toggle(entry.slot);
+        self.toggle(entry.slot());
         self.shrink();
         Some(entry)
     }
@@ -176,13 +222,13 @@ impl Zone {
 
         let mut extracted = Self::default();
         self.entries.retain(|entry| {
-            let is_extracted = slots.contains(&entry.slot);
+            let is_extracted = slots.contains(&entry.slot());
             if is_extracted {
                 extracted.insert(*entry);
             }
             !is_extracted
         });
-        extracted.entries.iter().for_each(|entry| self.toggle(entry.slot));
+        extracted.entries.iter().for_each(|entry| self.toggle(entry.slot()));
         self.shrink();
         extracted
     }

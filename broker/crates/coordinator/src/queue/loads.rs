@@ -15,6 +15,9 @@ use super::{READ_BYTES_MAX, WantedRead};
 /// own would begin about as far in front of that record, at a point of the log's index.
 const GAP_BYTES_MAX: usize = 32 << 10;
 
+/// The same for records whose places are known. A read of its own would waste about one block.
+const EXTENT_GAP_BYTES_MAX: u32 = 4 << 10;
+
 #[derive(Debug, Default)]
 pub struct Loads {
     wanted: BTreeMap<Offset, Indexed>,
@@ -51,7 +54,33 @@ impl Loads {
             bytes += gap_bytes + record.bytes;
             end = offset.next();
         }
-        Some(WantedRead { from, bytes })
+        Some(WantedRead { from, bytes, extent: self.extent_from(from) })
+    }
+
+    /// The positions in a segment of this record, and of the wanted ones that follow closely.
+    fn extent_from(&self, from: Offset) -> Option<Range<u32>> {
+        let mut places = self.wanted.range(from..).map_while(|(_, record)| record.place);
+        let mut extent = places.next()?.positions();
+        for next in places.map(|place| place.positions()) {
+            let gap_bytes = next.start.checked_sub(extent.end);
+            let is_near = gap_bytes.is_some_and(|bytes| bytes <= EXTENT_GAP_BYTES_MAX);
+            if !is_near || extent.len() >= READ_BYTES_MAX {
+                break;
+            }
+            extent.end = next.end;
+        }
+        Some(extent)
+    }
+
+    pub fn first_from(&self, offset: Offset) -> Option<Indexed> {
+        self.wanted.range(offset..).next().map(|(_, record)| *record)
+    }
+
+    /// Lets the next read of this record take its whole batch.
+    pub fn forget_place(&mut self, offset: Offset) {
+        if let Some(record) = self.wanted.get_mut(&offset) {
+            record.place = None;
+        }
     }
 
     pub fn remove(&mut self, offset: Offset) -> Option<Indexed> {

@@ -28,7 +28,7 @@
 //! | To read about | see |
 //! | --- | --- |
 //! | the durable state | `progress`, `record`, `attempts`, `revocations`, `deleted` |
-//! | records before their first delivery | `window`, `head`, `due_index`, `loads`, `keys`, `due` |
+//! | records before their first delivery | `intake`, `window`, `head`, `due_index`, `place`, `loads`, `keys`, `due` |
 //! | leases, answers and failures | `delivery`, `leases`, `failed`, `dead_letter`, `oversized` |
 //! | workers that fail every record | `roster` |
 //! | the space of finished records | `removal` |
@@ -43,10 +43,12 @@ mod due;
 mod due_index;
 mod failed;
 mod head;
+mod intake;
 mod keys;
 mod leases;
 mod loads;
 mod oversized;
+mod place;
 mod progress;
 mod record;
 mod removal;
@@ -65,10 +67,10 @@ use std::sync::Arc;
 
 use census::Census;
 use corelog_api::Subject;
-use corelog_base::io::time::{Monotonic, Now, Wall};
+use corelog_base::io::time::{Monotonic, Now};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::GroupConfigs;
-use corelog_protocol::batch::{self, BatchView};
+use corelog_protocol::batch;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::queue_headers::ONLY_QUEUE;
 use corelog_protocol::message::{EditAction, QueueHeader, QueueRecord, QueueSettings};
@@ -76,10 +78,10 @@ pub use dead_letter::DeadLetter;
 pub use deleted::DeletedQueues;
 pub use delivery::{Fetcher, Grant, Refused};
 use due::{Clock, Rank};
-use due_index::Indexed;
 use failed::Failed;
 use leases::Leases;
 pub use oversized::Oversized;
+pub use place::Extent;
 pub use progress::{Progress, Replay};
 pub use record::Record;
 use record::{Attempt, Outcome, RANGES_MAX, Rejection, Stage, push_range};
@@ -157,11 +159,19 @@ pub enum Availability {
 }
 
 /// A read of its partition that a queue asks for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WantedRead {
     pub from: Offset,
     /// About how many bytes the queue could keep.
     pub bytes: usize,
+    /// These positions of the segment with `from` would do instead of whole batches.
+    pub extent: Option<Range<u32>>,
+}
+
+impl WantedRead {
+    fn batches(from: Offset, bytes: usize) -> Self {
+        Self { from, bytes, extent: None }
+    }
 }
 
 /// One queue in one partition, while this broker leads it.
@@ -361,115 +371,14 @@ impl Queue {
         if (has_workers || self.is_rejecting())
             && let Some(from) = self.failed.next_read(cx.now.wall)
         {
-            return Some(WantedRead { from, bytes });
+            return Some(WantedRead::batches(from, bytes));
         }
 
         let from = self.census.head();
         let is_reachable = (self.window.reachable_start()..cx.readable.end).contains(&from);
         for_window
-            .or((is_observed && may_grow && is_reachable).then_some(WantedRead { from, bytes }))
-    }
-
-    /// Takes an uncompressed, valid batch whose offsets begin at `base`. The log has no other records in `covered`.
-    pub fn on_batch(
-        &mut self,
-        cx: &mut Context<'_>,
-        covered: Range<Offset>,
-        base: Offset,
-        appended: Wall,
-        batch: &BatchView<'_>,
-    ) {
-        // Offsets that end without a delivery: removed by compaction, meant for another queue, too large for memory.
-        let mut compacted = Vec::new();
-        let mut foreign = Vec::new();
-        let mut oversized = Vec::new();
-        let earliest = self.clock.after(appended, 0);
-        // The window has passed all offsets below `next`. `unfinished` is the first unfinished offset from there on.
-        let mut next = covered.start;
-        let mut unfinished = self.progress.finished.next_missing(next);
-        self.window.begin_batch(covered.clone());
-
-        for record in batch.records().map_while(Result::ok) {
-            let offset = base.advance(record.offset_delta.into());
-            if unfinished < offset {
-                push_range(&mut compacted, unfinished..offset);
-                unfinished = self.progress.finished.next_missing(offset);
-            }
-            if offset < unfinished {
-                continue;
-            }
-
-            // Each record may add a key or a due time, and one batch may have more of them than the
-            // state has room for.
-            if self.is_index_full(cx) || self.settings().order_by_key && !self.has_room(cx) {
-                self.window.stop_head();
-            }
-            self.window.pass(next..offset.next(), earliest);
-            let is_uncounted = self.census.pass(next..offset.next());
-            next = offset.next();
-            unfinished = self.progress.finished.next_missing(next);
-
-            if let Some(record) = Oversized::of(&self.name, base, &record, cx.budget.record_bytes) {
-                self.hold_key_if_leased(cx.now.wall, record);
-                oversized.push(record);
-            } else if is_foreign(&self.name, &record) {
-                push_range(&mut foreign, offset..next);
-            } else {
-                let due = self.clock.first_due(&record, appended, self.settings().delay_ms);
-                self.on_record(cx.now.wall, Rank { due, offset }, &record, is_uncounted);
-            }
-        }
-
-        self.window.pass(next..covered.end, earliest);
-        self.census.pass(next..covered.end);
-        if unfinished < covered.end {
-            push_range(&mut compacted, unfinished..covered.end);
-        }
-
-        self.finish(cx, Outcome::Expired, &compacted);
-        self.finish(cx, Outcome::Uncounted, &foreign);
-        for record in oversized {
-            self.reject_oversized(cx, record);
-        }
-    }
-
-    /// As [`Self::on_batch`], for a marker or an aborted batch at `base`. Its offsets are no jobs.
-    pub fn on_void_batch(
-        &mut self,
-        cx: &mut Context<'_>,
-        covered: Range<Offset>,
-        base: Offset,
-        appended: Wall,
-    ) {
-        let base = base.max(covered.start);
-        self.pass_batch(covered.clone(), appended);
-        self.drop_records(cx, Outcome::Expired, covered.start..base);
-        self.drop_records(cx, Outcome::Uncounted, base..covered.end);
-    }
-
-    /// Moves the window and the census past a batch that has no record to deliver.
-    fn pass_batch(&mut self, covered: Range<Offset>, appended: Wall) {
-        self.window.begin_batch(covered.clone());
-        self.window.pass(covered.clone(), self.clock.after(appended, 0));
-        self.census.pass(covered);
-    }
-
-    fn on_record(&mut self, now: Wall, rank: Rank, record: &batch::Record<'_>, is_uncounted: bool) {
-        let Rank { due, offset } = rank;
-        let is_admitted = self.window.admit(rank, record);
-        match self.progress.attempts.get(offset) {
-            Some(Attempt { stage: Stage::Held(_) | Stage::Staged(_), .. }) => {}
-            Some(_) => self.keep_failed(offset, || copy(offset, record)),
-            None => {
-                if is_uncounted {
-                    self.census.count(now, offset, due);
-                }
-                if is_admitted {
-                    let bytes = QueueRecord::heap_bytes_of(record);
-                    self.window.offer(Indexed { rank, bytes }, now, || copy(offset, record));
-                }
-            }
-        }
+            .or((is_observed && may_grow && is_reachable)
+                .then_some(WantedRead::batches(from, bytes)))
     }
 
     /// Keeps the contents of a failed record. Together they may take a quarter of the window's size.

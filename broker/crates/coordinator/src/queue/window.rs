@@ -24,6 +24,7 @@ use super::due_index::{DueIndex, Indexed};
 use super::head::Head;
 use super::keys::{Hash, Keys, hash_of};
 use super::loads::Loads;
+use super::place::{Extent, Place};
 use super::progress::Progress;
 use super::{WantedRead, copy};
 
@@ -64,12 +65,13 @@ pub struct Window {
 pub struct WaitingRecord {
     pub due: Wall,
     pub record: QueueRecord,
+    place: Option<Place>,
 }
 
 impl WaitingRecord {
     fn indexed(&self) -> Indexed {
         let rank = Rank { due: self.due, offset: self.record.offset };
-        Indexed { rank, bytes: self.record.heap_bytes() }
+        Indexed { rank, bytes: self.record.heap_bytes(), place: self.place }
     }
 }
 
@@ -176,7 +178,7 @@ impl Window {
         let wants_head = is_head_urgent || can_read_head && has_room && !self.has_backlog();
 
         let from = starved.or(wants_head.then_some(self.head.next()))?;
-        Some(WantedRead { from, bytes: self.bytes_max })
+        Some(WantedRead::batches(from, self.bytes_max))
     }
 
     /// Gives the earliest records of the index their places in the window.
@@ -231,13 +233,14 @@ impl Window {
     }
 
     /// Notes the key of an unfinished record. Returns false if the record waits for its key, or if the head has not passed it yet.
-    pub fn admit(&mut self, Rank { due, offset }: Rank, record: &Record<'_>) -> bool {
+    pub fn admit(&mut self, indexed: Indexed, record: &Record<'_>) -> bool {
+        let Indexed { rank: Rank { due, offset }, bytes, place } = indexed;
         match (&mut self.keys, record.key) {
             _ if self.loads.get(offset).is_some() => true,
             _ if offset >= self.head.next() => false,
             (Some(keys), Some(key)) if !is_planted(Bug::KeyOrderIgnored) => {
-                let waiting = || WaitingRecord { due, record: copy(offset, record) };
-                keys.admit(offset, hash_of(key), QueueRecord::heap_bytes_of(record), waiting)
+                let waiting = || WaitingRecord { due, record: copy(offset, record), place };
+                keys.admit(offset, hash_of(key), bytes, waiting)
             }
             _ => true,
         }
@@ -250,7 +253,7 @@ impl Window {
         {
             let offset = record.offset;
             let bytes = record.heap_bytes();
-            keys.admit(offset, key, bytes, || WaitingRecord { due: now, record });
+            keys.admit(offset, key, bytes, || WaitingRecord { due: now, record, place: None });
         }
     }
 
@@ -261,24 +264,40 @@ impl Window {
         if let Some(load) = self.loads.remove(offset) {
             // The record keeps its first rank. After a clock's error a second reading may differ.
             self.bytes -= load.bytes;
-            return self.insert(load.rank, copy());
+            return self.insert(load, copy());
         }
-        if self.records.contains_key(&offset) || self.index_for(offset).contains(offset) {
+        if self.records.contains_key(&offset) {
             return;
+        }
+        if self.index_for(offset).contains(offset) {
+            // If the cleaner has moved a batch, one read of it gives all its records their new places.
+            return self.index_for(offset).update(record);
         }
 
         let is_behind_index = self.index.first().is_some_and(|first| first < record.rank);
         if is_behind_index || record.rank.due > later(now, HOLD_MS_MAX) {
             self.index_for(offset).insert(record);
         } else {
-            self.insert(record.rank, copy());
+            self.insert(record, copy());
         }
     }
 
-    fn insert(&mut self, rank: Rank, record: QueueRecord) {
+    /// Loads the records from this offset on, as long as the extent has them.
+    pub fn on_extent(&mut self, from: Offset, extent: &Extent, now: Wall) {
+        while let Some(load) = self.loads.first_from(from)
+            && let Some(record) = load.place.and_then(|place| place.find(extent, load.rank.due))
+        {
+            self.offer(load, now, || copy(load.rank.offset, &record));
+        }
+
+        // If the first record is still wanted, it has moved or is damaged.
+        self.loads.forget_place(from);
+    }
+
+    fn insert(&mut self, Indexed { rank, place, .. }: Indexed, record: QueueRecord) {
         self.bytes += record.heap_bytes();
         self.order.insert(rank);
-        self.records.insert(rank.offset, WaitingRecord { due: rank.due, record });
+        self.records.insert(rank.offset, WaitingRecord { due: rank.due, record, place });
         self.trim();
     }
 
@@ -342,7 +361,7 @@ impl Window {
     /// held.
     pub fn take(&mut self, offset: Offset) -> Option<QueueRecord> {
         let loaded = self.records.remove(&offset);
-        let Indexed { rank, bytes } = match &loaded {
+        let Indexed { rank, bytes, .. } = match &loaded {
             Some(waiting) => waiting.indexed(),
             None => self.loads.remove(offset)?,
         };

@@ -17,7 +17,8 @@ use super::partition::{PartitionSelection, Question};
 use super::place::{ReadableSegment, points_in_memory};
 use super::plan::{Limits, Plan, Stop, Want};
 use super::sieve::{Batches, Halt, Output, Sieve};
-use super::{PIECE_BYTES, ReadContext, Reads, Target, first_piece, hand_out};
+use super::{PIECE_BYTES, ReadContext, Reads, Target, block_start, first_piece, hand_out};
+use crate::format::blocks;
 use crate::format::pages::Points;
 use crate::step::{LoadId, LogEvent, Purpose, Read, ReadId};
 use crate::store::segment::SealedSegment;
@@ -71,6 +72,11 @@ enum Stage {
         reads: VecDeque<PageRead>,
     },
     Sieving(Box<Sieve>, Stop),
+    /// The only stage of a read of an extent. It has one disk order.
+    Extent {
+        positions: Range<u32>,
+        found: Option<Piece>,
+    },
 }
 
 #[derive(Debug)]
@@ -222,6 +228,12 @@ impl Gather {
                         self.stop_reading();
                     }
                 }
+                Stage::Extent { positions, found } if is_usable => {
+                    let start = u64::from(positions.start) - order.part.position;
+                    cx.io.memory.retain(order.part.slot);
+                    *found = Some(Piece::new(order.part.slot, start as usize, positions.len()));
+                }
+                Stage::Extent { .. } => {}
             }
             cx.io.memory.release(order.part.slot);
         }
@@ -235,7 +247,7 @@ impl Gather {
         {
             let position = blocks.start;
             let end = match self.stage {
-                Stage::Loading { .. } => blocks.end,
+                Stage::Loading { .. } | Stage::Extent { .. } => blocks.end,
                 Stage::Sieving(..) => blocks.end.min(position + PIECE_BYTES),
             };
             if end < blocks.end {
@@ -292,6 +304,30 @@ impl Reads {
         self.advance_gather(cx, gather);
     }
 
+    /// Starts a gather that needs neither index nor sieve.
+    pub(super) fn start_extent(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        id: ReadId,
+        segment: ReadableSegment,
+        positions: Range<u32>,
+    ) {
+        let in_blocks = block_start(positions.start.into())..blocks(positions.end.into());
+        let gather = Gather {
+            id,
+            segment,
+            receiver: Receiver::Reader,
+            wants: Vec::new(),
+            limits: Limits::of(positions.end - positions.start),
+            page_bytes: 0,
+            stage: Stage::Extent { positions, found: None },
+            unordered: VecDeque::from([in_blocks]),
+            orders: VecDeque::new(),
+            first_order: 0,
+        };
+        self.advance_gather(cx, gather);
+    }
+
     /// The disk order with this number is complete.
     pub fn on_gather_done(
         &mut self,
@@ -329,11 +365,20 @@ impl Reads {
             return self.gathers.push(gather);
         }
 
-        let Stage::Sieving(sieve, stop) = gather.stage else {
-            unreachable!("the plan follows the last page")
-        };
-        let (found, output) = sieve.finish();
         self.announce_room(cx.common);
+        let (sieve, stop) = match gather.stage {
+            Stage::Loading { .. } => unreachable!("the plan follows the last page"),
+            Stage::Sieving(sieve, stop) => (sieve, stop),
+            Stage::Extent { .. } if gather.receiver == Receiver::Canceled => return,
+            Stage::Extent { found, .. } => {
+                let answer = found.map_or(Read::Failed, |piece| Read::Ready { bytes: piece.len });
+                let done =
+                    LogEvent::ReadDone { read: gather.id, answer, pieces: Vec::from_iter(found) };
+                return cx.common.events.push_back(done);
+            }
+        };
+
+        let (found, output) = sieve.finish();
         match gather.receiver {
             Receiver::Reader => {
                 self.answer_reader(cx, gather.id, gather.segment, &gather.wants[0], &found)
@@ -363,6 +408,7 @@ impl Reads {
                 for piece in &batches.pieces {
                     hand_out(cx.io.memory, *piece, &mut pieces);
                 }
+                self.latest_positions.clone_from(&batches.positions);
                 Read::Ready { bytes: batches.bytes }
             }
             None => {

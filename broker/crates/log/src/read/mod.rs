@@ -9,12 +9,15 @@
 //!   many partitions, whose batches wait on the [`shelf`].
 //! - A *walk* ([`job`]) moves a [`cursor`] over all entries from some point on. It serves followers, repairs, the scrub
 //!   and searches by time. It also takes over wherever a gather finds no batch, and only a walk reports damage.
+//!
+//! A queue also reads single records, each as an [`extent`].
 
 mod bucket;
 mod cached;
 mod cold;
 mod cursor;
 mod entries;
+mod extent;
 mod gather;
 mod job;
 mod large;
@@ -40,6 +43,7 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset};
 use cursor::{FilePart, SegmentCursor};
 use entries::{EntrySelection, Scope};
+use extent::BatchPosition;
 use gather::{Gather, Receiver};
 use load::Load;
 use page_cache::PageCache;
@@ -137,6 +141,8 @@ pub struct Reads {
     /// In the order of their turns.
     loads: Vec<Load>,
     shelf: Shelf,
+    /// The batches that the latest gather has handed to a reader, by offset.
+    latest_positions: Vec<BatchPosition>,
 }
 
 impl Reads {

@@ -12,6 +12,7 @@ use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 
 use super::cursor::{FilePart, READ_BYTES_MAX};
+use super::extent::BatchPosition;
 use super::plan::{Plan, Run, Want};
 use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
 use crate::format::{blocks, is_possible};
@@ -50,6 +51,8 @@ pub struct Batches {
     /// Whole entries, in slots of the [`Output`].
     pub pieces: Vec<Piece>,
     pub bytes: u32,
+    /// Where the entries lie in the segment. Empty if the sieve has several wants.
+    pub positions: Vec<BatchPosition>,
     /// Room behind the last piece. Small batches of one partition lie together, since many pieces would slow the socket.
     spare: Option<Piece>,
     /// The part of the plan's estimate for which no room is set aside yet.
@@ -95,7 +98,14 @@ impl Sieve {
             let Some(end) = end else { continue };
             let want = Want { offsets: want.offsets.start..end, ..*want };
             let unplaced_bytes = planned_bytes.min(want.bytes_max.min(bytes_max).into()) as usize;
-            found.push(Batches { want, pieces: Vec::new(), bytes: 0, spare: None, unplaced_bytes });
+            found.push(Batches {
+                want,
+                pieces: Vec::new(),
+                bytes: 0,
+                positions: Vec::new(),
+                spare: None,
+                unplaced_bytes,
+            });
         }
 
         let expected_bytes = plan.wanted_bytes.min(bytes_max.into()) as usize;
@@ -169,6 +179,9 @@ impl Sieve {
         }
 
         if let Some(at) = self.choose(&header)? {
+            if let [only] = &mut self.found[..] {
+                only.positions.push(BatchPosition::new(&header, position));
+            }
             let target = self.found[at].place(memory, &mut self.output, header.entry_bytes());
             memory.bytes_mut(target.slot)[target.range()][..ENTRY_HEADER_BYTES]
                 .copy_from_slice(&bytes);

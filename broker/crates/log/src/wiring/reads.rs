@@ -1,5 +1,7 @@
 //! Serves the log's entries to consumers and to other replicas: from memory, the disk or the bucket.
 
+use std::ops::Range;
+
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::Monotonic;
@@ -67,6 +69,28 @@ impl Log {
         }
         let (reads, _, mut cx) = self.reading(io);
         reads.read_partition(&mut cx, at, offset, bytes_max, pieces)
+    }
+
+    /// Where the entry of a batch begins in its segment. The batch must have been read in this step.
+    /// `None` if it came from the bucket, or was found without the index.
+    pub fn position_of(&self, partition: PartitionId, base: Offset) -> Option<u32> {
+        self.reads.position_of(self.writer.cache(), self.partitions.get(partition)?, base)
+    }
+
+    /// Reads these positions of the segment that has an offset, without any check. The answer has one
+    /// piece, or is [`Read::Failed`]. `None` if that offset is not read from the disk.
+    pub fn read_extent(
+        &mut self,
+        io: &mut Io<'_>,
+        partition: PartitionId,
+        offset: Offset,
+        positions: Range<u32>,
+    ) -> Option<Read> {
+        if self.cold_source((partition, 0), offset) != Some(ColdSource::Disk) {
+            return None;
+        }
+        let (reads, _, mut cx) = self.reading(io);
+        Some(reads.read_extent(&mut cx, partition, offset, positions))
     }
 
     /// The place from which a fetch must [load](Self::load) the batch with this offset. `None`: [`Self::read`] has the answer.

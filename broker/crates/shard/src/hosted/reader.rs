@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_coordinator::queue::Extent;
 use corelog_log::{Read, ReadId};
 use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -25,6 +26,11 @@ pub enum Reader {
         from: Offset,
         id: ReadId,
     },
+    ReadingExtent {
+        from: Offset,
+        position: u32,
+        id: ReadId,
+    },
     Done(Found),
     /// The read has met a corrupt entry, and the shard does not know that yet.
     Damaged,
@@ -36,10 +42,20 @@ pub enum Reader {
 #[derive(Debug)]
 pub enum Found {
     /// Whole entries. Compaction has removed the offsets from `from` on that they skip.
-    /// `aborted` has the first offsets of the batches that were aborted at the time of the read. The log may forget that.
-    Entries { from: Offset, bytes: Vec<u8>, aborted: Vec<Offset> },
+    /// Each entry has one of the `notes`.
+    Entries { from: Offset, bytes: Vec<u8>, notes: Vec<EntryNote> },
+    /// The answer to [`Reader::start_extent`]. It has no bytes if the read has failed.
+    Extent { from: Offset, extent: Extent },
     /// No replica can read these offsets.
     Lost(Range<Offset>),
+}
+
+/// The log's knowledge of a batch at the time of its read. The log may forget it afterwards.
+#[derive(Clone, Copy, Debug)]
+pub struct EntryNote {
+    pub is_aborted: bool,
+    /// Position of the entry in its segment.
+    pub position: Option<u32>,
 }
 
 impl Reader {
@@ -71,6 +87,26 @@ impl Reader {
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
+    /// Returns a reader of these positions in the segment with the offset `from`, for the queues.
+    /// `None` if the log would not read that offset from the disk.
+    pub fn start_extent(
+        cx: &mut Cx<'_>,
+        lane: &mut Lane,
+        partition: PartitionId,
+        from: Offset,
+        positions: Range<u32>,
+    ) -> Option<Self> {
+        let position = positions.start;
+        Some(match lane.log_mut().read_extent(&mut cx.io(), partition, from, positions)? {
+            Read::Waiting(id) => {
+                lane.await_read(id, ReadOwner::Queues(partition));
+                Self::ReadingExtent { from, position, id }
+            }
+            Read::Busy => Self::Paused { until: cx.now.monotonic + PAUSE },
+            _ => Self::Done(Found::Extent { from, extent: Extent { position, bytes: Vec::new() } }),
+        })
+    }
+
     /// Starts no read for a moment.
     pub fn pause(&mut self, now: Monotonic) {
         *self = Self::Paused { until: now + PAUSE };
@@ -85,10 +121,15 @@ impl Reader {
         read: Read,
         pieces: &[Piece],
     ) {
-        if let Self::Reading { partition, from, id } = *self
-            && id == done
-        {
-            *self = Self::after(cx, lane, partition, from, read, pieces);
+        match *self {
+            Self::Reading { partition, from, id } if id == done => {
+                *self = Self::after(cx, lane, partition, from, read, pieces);
+            }
+            Self::ReadingExtent { from, position, id } if id == done => {
+                let extent = Extent { position, bytes: joined(cx, pieces) };
+                *self = Self::Done(Found::Extent { from, extent });
+            }
+            _ => {}
         }
     }
 
@@ -103,16 +144,16 @@ impl Reader {
     ) -> Self {
         match read {
             Read::Ready { bytes: 1.. } => {
-                let bytes =
-                    pieces.iter().map(|piece| cx.memory.piece(*piece)).collect::<Vec<_>>().concat();
-                let entries = Entries::new(&bytes).map_while(Result::ok);
-                let aborted = entries
-                    .filter(|(entry, body)| {
-                        lane.log().aborted_range(partition, entry.base_offset, body).is_some()
+                let bytes = joined(cx, pieces);
+                let log = lane.log();
+                let notes = Entries::new(&bytes)
+                    .map_while(Result::ok)
+                    .map(|(entry, body)| EntryNote {
+                        is_aborted: log.aborted_range(partition, entry.base_offset, body).is_some(),
+                        position: log.position_of(partition, entry.base_offset),
                     })
-                    .map(|(entry, _)| entry.base_offset)
                     .collect();
-                Self::Done(Found::Entries { from, bytes, aborted })
+                Self::Done(Found::Entries { from, bytes, notes })
             }
             Read::Waiting(id) => Self::Reading { partition, from, id },
             // Without another replica there is no repair to wait for.
@@ -155,7 +196,12 @@ impl Reader {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Done(Found::Entries { bytes, .. }) => bytes.len(),
+            Self::Done(Found::Extent { extent, .. }) => extent.bytes.len(),
             _ => 0,
         }
     }
+}
+
+fn joined(cx: &Cx<'_>, pieces: &[Piece]) -> Vec<u8> {
+    pieces.iter().map(|piece| cx.memory.piece(*piece)).collect::<Vec<_>>().concat()
 }

@@ -89,6 +89,7 @@ impl Replay {
                     );
                 }
             }
+            Found::Extent { .. } => unreachable!("a replay reads whole entries"),
             Found::Lost(offsets) => {
                 tracing::error!(
                     state,

@@ -30,6 +30,57 @@ fn delayed_record_is_read_for_its_due_time_and_again_when_it_is_due() {
 }
 
 #[test]
+fn record_is_loaded_from_its_place_and_one_read_renews_the_places_of_a_moved_batch() {
+    let mut rig = Rig::new(QueueSettings::default());
+    rig.send(&[(Some(1), HOUR_MS - 1), (Some(2), 2 * HOUR_MS - 1), (Some(3), 3 * HOUR_MS - 1)]);
+    let (offsets, time, bytes) = rig.batches[0].clone();
+    let batch = BatchView::check_header(&bytes).unwrap();
+
+    // Serves the queue from a segment that has the records at `position`. Returns the keys of the
+    // leased records, and the number of reads of the whole batch.
+    let mut run_for_an_hour = |position: usize| {
+        let mut segment = vec![0; 1_000];
+        segment[position..][..batch.record_bytes().len()].copy_from_slice(batch.record_bytes());
+
+        let mut batch_reads = 0;
+        let cx = &mut rig.world.cx();
+        rig.queue.refresh(cx, WORKERS);
+        while let Some(read) = rig.queue.next_read(cx, true) {
+            if let Some(Range { start, end }) = read.extent {
+                let bytes = segment[start as usize..end as usize].to_vec();
+                rig.queue.on_extent(cx, read.from, &Extent { position: start, bytes });
+            } else {
+                rig.queue.on_batch(
+                    cx,
+                    read.from..offsets.end,
+                    offsets.start,
+                    time,
+                    &batch,
+                    Some(position as u32),
+                );
+                batch_reads += 1;
+            }
+        }
+
+        let grant = rig.fetch(Fetcher::default(), 10);
+        let mut keys = Vec::new();
+        for record in grant.records {
+            rig.ack(record.offset.0, grant.id, AckAction::Accept);
+            keys.extend(record.key.unwrap());
+        }
+        rig.pass(HOUR_MS as u64);
+        (keys, batch_reads)
+    };
+
+    assert_eq!(run_for_an_hour(500), (vec![], 1));
+    assert_eq!(run_for_an_hour(500), (vec![1], 0));
+    // The third record now lies where the second one was.
+    let moved = 500 - (batch.record_bytes().len() - 1) / 3;
+    assert_eq!(run_for_an_hour(moved), (vec![2], 1));
+    assert_eq!(run_for_an_hour(moved), (vec![3], 0));
+}
+
+#[test]
 fn cancellation_and_new_lease_time_cost_no_read() {
     let mut rig = Rig::new(QueueSettings::default());
     rig.send(&[(None, HOUR_MS); 10]);
@@ -54,7 +105,7 @@ fn census_of_an_undelayed_backlog_does_not_fill_the_index() {
     rig.queue.refresh(cx, Interest { is_observed: true, ..WORKERS });
     for (offsets, time, bytes) in &rig.batches {
         let batch = BatchView::check_header(bytes).unwrap();
-        rig.queue.on_batch(cx, offsets.clone(), offsets.start, *time, &batch);
+        rig.queue.on_batch(cx, offsets.clone(), offsets.start, *time, &batch, None);
     }
     assert_eq!(rig.status().uncounted, 0);
     assert!(rig.queue.index_bytes() < 1 << 10);

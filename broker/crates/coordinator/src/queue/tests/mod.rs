@@ -9,7 +9,8 @@ mod unreadable;
 use std::collections::BTreeSet;
 
 use corelog_api::Subject;
-use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
+use corelog_base::io::time::Wall;
+use corelog_protocol::batch::{BatchBuilder, BatchView, Header, NewRecord};
 use corelog_protocol::message::queue_headers::DELAY_MS;
 use corelog_protocol::message::{AckAction, LeaseEnd, QueueAck, QueueStatus};
 
@@ -127,6 +128,7 @@ impl Rig {
             offsets.start,
             *time,
             &BatchView::check_header(bytes).unwrap(),
+            None,
         );
         self.reads += 1;
         assert!(self.reads < 1_000_000, "the queue reads without end");

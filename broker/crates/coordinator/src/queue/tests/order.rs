@@ -23,7 +23,7 @@ fn delayed_records_come_on_time_and_in_order_through_a_small_window() {
         assert_eq!(rig.lease(), Some((offset, 1)));
         assert_eq!(rig.ack(offset, rig.lease_id, AckAction::Accept), None);
         assert!(rig.queue.cached_bytes() < 513 << 10);
-        assert!(rig.queue.charged_bytes() < 20 * records.len());
+        assert!(rig.queue.charged_bytes() < 28 * records.len());
         if number == 9_000 {
             rig.fail_over();
         }
@@ -88,7 +88,7 @@ fn record_of_a_free_key_passes_a_blocked_key_and_delayed_records() {
     rig.send(&[(Some(2), 0)]);
     let hot = rig.fetch(Fetcher::default(), 1);
     assert_eq!((ids(&hot), rig.lease()), (vec![(0, 1)], Some((40_000, 1))));
-    assert!(rig.queue.cached_bytes() + rig.queue.charged_bytes() < (100 << 10) + 16 * 20_000);
+    assert!(rig.queue.cached_bytes() + rig.queue.charged_bytes() < (100 << 10) + 24 * 20_000);
     rig.ack(0, hot.id, AckAction::Accept);
     for offset in 1..2_500 {
         assert_eq!(rig.lease(), Some((offset, 1)));

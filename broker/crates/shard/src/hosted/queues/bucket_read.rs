@@ -42,7 +42,7 @@ impl BucketRead {
         partition: PartitionId,
     ) -> Option<Reader> {
         if self.reader.is_free(cx.now.monotonic) {
-            let WantedRead { from, bytes } = self.wanted;
+            let WantedRead { from, bytes, .. } = self.wanted;
             self.reader.start(cx, lane, ReadOwner::Queues(partition), partition, from, bytes);
         }
         let is_waiting = matches!(self.reader, Reader::Paused { .. });

@@ -8,13 +8,14 @@ use corelog_base::io::task::{Pending, Task};
 use corelog_base::io::time::Wall;
 use corelog_coordinator::queue::{Context, Oversized, Queue};
 use corelog_log::Log;
-use corelog_protocol::batch::{BatchFlags, BatchView};
+use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchFlags, BatchView, Compression};
 use corelog_protocol::compression::{Codec, Excerpt};
-use corelog_protocol::entry::{Entries, EntryHeader};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, Entries, EntryHeader};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueRecord;
 
 use crate::Cx;
+use crate::hosted::reader::EntryNote;
 
 /// Why a queue has not got the next batch.
 pub enum NotFed {
@@ -28,6 +29,8 @@ pub struct CostlyBatch {
     from: Offset,
     entry: EntryHeader,
     body: Vec<u8>,
+    /// See [`records_position`].
+    position: Option<u32>,
 }
 
 /// The wanted part of a costly batch.
@@ -42,6 +45,8 @@ pub struct BatchPart {
 enum Contents {
     Records {
         batch: Vec<u8>,
+        /// Where the first of these records lies in its segment.
+        position: Option<u32>,
         /// The work of copying the records: their size in memory.
         work: u64,
     },
@@ -57,12 +62,12 @@ pub fn feed(
     log: &Log,
     from: Offset,
     entries: &[u8],
-    aborted_at_read: &[Offset],
+    notes: &[EntryNote],
 ) -> Result<(), NotFed> {
     let mut codec = Codec::default();
     let mut effort = cx.batch_effort().with_copies();
     let mut next = from;
-    for (entry, body) in Entries::new(entries).map_while(Result::ok) {
+    for ((entry, body), note) in Entries::new(entries).map_while(Result::ok).zip(notes) {
         // A read of the log goes on behind the last stable offset.
         if entry.base_offset >= context.readable.end {
             break;
@@ -71,7 +76,7 @@ pub fn feed(
         let covered = next..entry.next_offset();
         next = covered.end;
         let is_aborted = || {
-            aborted_at_read.binary_search(&entry.base_offset).is_ok()
+            note.is_aborted
                 || log.aborted_range(context.partition, entry.base_offset, body).is_some()
         };
         if BatchFlags::of(body).is_control() || is_aborted() {
@@ -79,6 +84,7 @@ pub fn feed(
             continue;
         }
 
+        let position = records_position(note, body);
         let spent_before = effort.spent();
         let plain = codec.open(body, &mut effort);
         cx.work.add(effort.spent() - spent_before);
@@ -91,11 +97,18 @@ pub fn feed(
                 from: covered.start,
                 entry,
                 body: body.to_vec(),
+                position,
             }));
         }
-        feed_batch(context, queue, covered, &entry, plain.as_deref().ok())?;
+        feed_batch(context, queue, covered, &entry, plain.as_deref().ok(), position)?;
     }
     Ok(())
+}
+
+/// Where the first record of a batch lies in its segment. A compressed record has no position.
+fn records_position(note: &EntryNote, body: &[u8]) -> Option<u32> {
+    let is_plain = BatchView::check_header(body).ok()?.header().compression == Compression::None;
+    is_plain.then_some(note.position? + (ENTRY_HEADER_BYTES + BATCH_HEADER_BYTES) as u32)
 }
 
 fn feed_batch(
@@ -104,11 +117,12 @@ fn feed_batch(
     covered: Range<Offset>,
     entry: &EntryHeader,
     plain: Option<&[u8]>,
+    position: Option<u32>,
 ) -> Result<(), NotFed> {
     let Some(Ok(batch)) = plain.map(BatchView::check_header) else {
         return Err(NotFed::Unreadable(covered));
     };
-    queue.on_batch(context, covered, entry.base_offset, Wall(entry.append_time), &batch);
+    queue.on_batch(context, covered, entry.base_offset, Wall(entry.append_time), &batch, position);
     Ok(())
 }
 
@@ -119,11 +133,11 @@ impl CostlyBatch {
 
     /// The queue would reject a record above `record_bytes_max`, but only after it has read all its headers.
     pub fn into_task(self, queue: String, record_bytes_max: usize) -> (Task, Pending<BatchPart>) {
-        let Self { from, entry, body } = self;
+        let Self { from, entry, body, position } = self;
         let first_delta = from.0.saturating_sub(entry.base_offset.0) as u32;
         Task::new(move |effort| {
             let excerpt = Codec::default().excerpt(&body, first_delta, effort);
-            let Ok(Excerpt { batch, end_delta }) = excerpt else {
+            let Ok(Excerpt { batch, end_delta, skipped_bytes }) = excerpt else {
                 let covered = from..entry.next_offset();
                 return BatchPart { covered, entry, contents: Contents::Unreadable };
             };
@@ -141,7 +155,9 @@ impl CostlyBatch {
 
             let bytes: usize =
                 records.into_iter().map(|record| QueueRecord::heap_bytes_of(&record)).sum();
-            BatchPart { covered, entry, contents: Contents::Records { batch, work: bytes as u64 } }
+            let position = position.map(|first| first + skipped_bytes as u32);
+            let contents = Contents::Records { batch, position, work: bytes as u64 };
+            BatchPart { covered, entry, contents }
         })
     }
 }
@@ -154,9 +170,9 @@ impl BatchPart {
         queue: &mut Queue,
     ) -> Result<(), NotFed> {
         match self.contents {
-            Contents::Records { batch, work } => {
+            Contents::Records { batch, position, work } => {
                 cx.work.add(work);
-                feed_batch(context, queue, self.covered, &self.entry, Some(&batch[..]))
+                feed_batch(context, queue, self.covered, &self.entry, Some(&batch[..]), position)
             }
             Contents::Oversized(record) => {
                 queue.on_oversized(context, self.covered, Wall(self.entry.append_time), record);

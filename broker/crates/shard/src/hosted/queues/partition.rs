@@ -167,7 +167,12 @@ impl ActiveQueue {
             return Some(done);
         }
 
-        let WantedRead { from, bytes } = wanted?;
+        let WantedRead { from, bytes, extent } = wanted?;
+        if let Some(positions) = extent
+            && let Some(started) = Reader::start_extent(cx, lane, partition, from, positions)
+        {
+            return Some(started);
+        }
         reader.start(cx, lane, ReadOwner::Queues(partition), partition, from, bytes);
         Some(reader)
     }
@@ -479,8 +484,12 @@ impl PartitionQueuesHandler<'_> {
         let (name, context) = (&self.state.reading, &mut self.context);
         let Some(ActiveQueue { queue, .. }) = self.state.queues.get_mut(name) else { return };
         let fed = match (found, part) {
-            (Some(Found::Entries { from, bytes, aborted }), _) => {
-                feed(cx, context, queue, lane.log(), from, &bytes, &aborted)
+            (Some(Found::Entries { from, bytes, notes }), _) => {
+                feed(cx, context, queue, lane.log(), from, &bytes, &notes)
+            }
+            (Some(Found::Extent { from, extent }), _) => {
+                cx.work.add(extent.bytes.len() as u64);
+                return queue.on_extent(context, from, &extent);
             }
             (Some(Found::Lost(offsets)), _) => {
                 Err(NotFed::Unreadable(offsets.start..offsets.end.min(context.readable.end)))

@@ -17,6 +17,7 @@ const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 /// Time until the first job may be due.
 const LEAD_MS: u64 = 2 * MINUTE_MS;
+const AGE_WHEN_DUE_MS: i64 = 1_234;
 
 #[derive(Clone, Copy)]
 struct Backlog {
@@ -51,12 +52,13 @@ const TINY_JOBS: Backlog = Backlog { job_bytes: 1, jobs_per_batch: 500, ..SMALL 
 
 /// A batch with a job for each of these due times.
 pub fn delayed_batch(value: &[u8], due_times: &[i64]) -> Vec<u8> {
-    let mut builder = BatchBuilder::new(1 << 20, 1_000);
+    let mut builder = BatchBuilder::new(1 << 20, 10_000);
     for due in due_times {
+        let timestamp = due - AGE_WHEN_DUE_MS;
         let due = due.to_string();
         let headers = [Header { name: NOT_BEFORE_MS, value: Some(due.as_bytes()) }];
         builder
-            .push(&NewRecord { value: Some(value), headers: &headers, ..NewRecord::default() })
+            .push(&NewRecord { timestamp, key: None, value: Some(value), headers: &headers })
             .unwrap();
     }
     builder.take(Vec::new())
@@ -136,6 +138,8 @@ impl Scene {
                 for record in &reply.records {
                     let due = self.due_times[record.offset.0 as usize];
                     assert!(due <= self.world.now.wall.0, "job {} is early", record.offset);
+                    assert_eq!(record.timestamp_ms, due - AGE_WHEN_DUE_MS);
+                    assert_eq!(record.headers[0].value, Some(due.to_string().into_bytes()));
                     self.delivered.push((due, record.offset.0));
                     acks.push(QueueAck {
                         lease: reply.lease,
@@ -201,12 +205,31 @@ fn jobs_that_are_due_at_once_are_read_three_times_at_most() {
     );
 }
 
-/// A read begins at a point of the log's index, and these are 64 KiB apart.
 #[test]
-fn small_job_costs_at_most_the_batches_of_its_index_point() {
-    let backlog =
-        Backlog { jobs: 1_500, job_bytes: 5_000, jobs_per_batch: 3, span_ms: HOUR_MS, ..SMALL };
-    assert!(reads_per_job(backlog, 0) <= 1.0 + 80_000.0 / 5_000.0);
+fn job_is_read_without_the_rest_of_its_batch() {
+    assert!(reads_per_job(Backlog { jobs_per_batch: 12, ..SMALL }, 0) <= 3.0);
+
+    let backlog = Backlog { jobs: 1_500, job_bytes: 5_000, jobs_per_batch: 150, ..SMALL };
+    assert!(reads_per_job(backlog, 0) <= 3.0);
+}
+
+/// The helper thread opens such a batch, in several excerpts.
+#[test]
+fn tiny_job_of_a_costly_batch_costs_about_one_block() {
+    let backlog = Backlog {
+        jobs: 10_000,
+        job_bytes: 30,
+        jobs_per_batch: 10_000,
+        span_ms: 100 * HOUR_MS,
+        ..SMALL
+    };
+    let mut scene = Scene::new(backlog);
+    scene.work_for(LEAD_MS - MINUTE_MS);
+    let read_before = scene.read_bytes();
+    scene.work_for(20 * MINUTE_MS);
+
+    let read_bytes = scene.read_bytes() - read_before;
+    assert!((1..=6_000 * scene.delivered.len()).contains(&read_bytes), "{read_bytes}");
 }
 
 #[test]
@@ -220,6 +243,9 @@ fn two_gigabytes_of_jobs_are_read_three_times_at_most_and_once_for_a_new_leader(
     assert!(reads_per_job(FULL, 0) <= 3.0);
     assert!(reads_per_job(Backlog { span_ms: 1, ..FULL }, 0) <= 3.0);
     assert!(reads_per_job(FULL, 1) <= 3.0 + 1.0);
+
+    let small_jobs = Backlog { jobs: 400_000, job_bytes: 5_000, jobs_per_batch: 150, ..FULL };
+    assert!(reads_per_job(small_jobs, 0) <= 3.0);
 }
 
 /// Watches the first three minutes with due jobs, after the queue has read the due times.
@@ -260,7 +286,7 @@ fn assert_jobs_fit(jobs: usize, memory_bytes: usize) {
     let mut scene = Scene::new(Backlog { jobs, memory_bytes, ..TINY_JOBS });
     scene.work_for(30_000);
     assert_eq!(scene.counter("queue_records_held_back"), 0);
-    assert_eq!(scene.counter("queue_state_bytes") / jobs as u64, 16);
+    assert_eq!(scene.counter("queue_state_bytes") / jobs as u64, 24);
 }
 
 #[test]

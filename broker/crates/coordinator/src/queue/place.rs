@@ -1,0 +1,62 @@
+//! Where a delayed record lies in its segment. By its *place* a queue reads the record without the
+//! rest of its batch, which may be a thousand times as large.
+//!
+//! A place is only a hint, since the cleaner and repairs move batches. Its checksum was computed
+//! from a verified batch, and decides whether the bytes there are still the record.
+
+use std::num::NonZeroU32;
+use std::ops::Range;
+
+use corelog_base::io::time::Wall;
+use corelog_protocol::batch::Record;
+use corelog_protocol::checksum::crc32c;
+use corelog_protocol::message::{QueueHeader, QueueRecord};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Place {
+    /// A segment begins with its header, so no record lies at 0.
+    position: NonZeroU32,
+    len: u32,
+    checksum: u32,
+    /// The record's due time less its timestamp. The encoding has the timestamp only in relation
+    /// to the batch.
+    age_when_due_ms: u32,
+}
+
+/// Unverified bytes of a segment.
+#[derive(Debug)]
+pub struct Extent {
+    pub position: u32,
+    pub bytes: Vec<u8>,
+}
+
+impl Place {
+    /// `None` if the timestamp is not within the 49 days before the due time.
+    pub fn new(position: u32, encoded: &[u8], timestamp: i64, due: Wall) -> Option<Self> {
+        Some(Self {
+            position: NonZeroU32::new(position)?,
+            len: encoded.len().try_into().ok()?,
+            age_when_due_ms: due.0.checked_sub(timestamp)?.try_into().ok()?,
+            checksum: crc32c(encoded),
+        })
+    }
+
+    pub fn positions(&self) -> Range<u32> {
+        self.position.get()..self.position.get().saturating_add(self.len)
+    }
+
+    /// Estimate of the record's heap bytes. Most delayed records have one header.
+    pub fn heap_bytes(&self) -> usize {
+        QueueRecord::default().heap_bytes() + size_of::<QueueHeader>() + self.len as usize
+    }
+
+    /// Returns the record, if the extent has it unchanged.
+    pub fn find<'a>(&self, extent: &'a Extent, due: Wall) -> Option<Record<'a>> {
+        let start = self.position.get().checked_sub(extent.position)? as usize;
+        let encoded = extent.bytes.get(start..start + self.len as usize)?;
+        if crc32c(encoded) != self.checksum {
+            return None;
+        }
+        Record::decode(encoded, due.0 - i64::from(self.age_when_due_ms)).ok()
+    }
+}

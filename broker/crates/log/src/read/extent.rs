@@ -1,0 +1,69 @@
+//! Reads an *extent*: a few bytes at a known position of a segment, such as one record of a large
+//! batch. No checksum of the log covers them alone, so the reader must bring its own.
+
+use std::ops::Range;
+
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::ids::{Offset, PartitionId};
+
+use super::place::locate_want;
+use super::{ReadContext, Reads};
+use crate::format::blocks;
+use crate::state::partitions::Partition;
+use crate::step::Read;
+use crate::write::cache::TailCache;
+
+/// Where the entry of a batch begins in its segment.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchPosition {
+    partition: PartitionId,
+    base: Offset,
+    position: u32,
+}
+
+impl BatchPosition {
+    pub fn new(header: &EntryHeader, position: u64) -> Self {
+        Self { partition: header.partition, base: header.base_offset, position: position as u32 }
+    }
+}
+
+impl Reads {
+    /// See [`crate::Log::position_of`].
+    pub fn position_of(
+        &self,
+        cache: &TailCache,
+        partition: &Partition,
+        base: Offset,
+    ) -> Option<u32> {
+        if let Ok(at) = partition.cached.binary_search_by_key(&base, |entry| entry.base) {
+            let entry = &partition.cached[at];
+            let commit = cache.get(entry.commit)?;
+            let commit_start = commit.end_position - blocks(commit.len.into());
+            return Some(commit_start as u32 + entry.start);
+        }
+
+        let key_of = |batch: &BatchPosition| (batch.partition, batch.base);
+        let at = self.latest_positions.binary_search_by_key(&(partition.id, base), key_of).ok()?;
+        Some(self.latest_positions[at].position)
+    }
+
+    /// See [`crate::Log::read_extent`].
+    pub fn read_extent(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        partition: PartitionId,
+        offset: Offset,
+        positions: Range<u32>,
+    ) -> Read {
+        let Some(partition) = cx.partitions.get(partition) else { return Read::UnknownPartition };
+        let Ok((segment, _)) = locate_want(cx, partition, offset, 0) else { return Read::Failed };
+
+        // The cleaner may have shortened the segment since the reader has learned the positions.
+        if positions.is_empty() || u64::from(positions.end) > segment.end_position {
+            return Read::Failed;
+        }
+        let Some(id) = self.admit(cx, segment) else { return Read::Busy };
+        self.start_extent(cx, id, segment, positions);
+        Read::Waiting(id)
+    }
+}
