@@ -405,7 +405,9 @@ fn check_queue(round: &mut Round<'_>, fault: &Fault) {
         Fault::QueueOutOfMemory { name, topic, index }
         | Fault::QueueHoldsBack { name, topic, index, .. } => {
             let jobs = match fault {
-                Fault::QueueHoldsBack { records, .. } => format!("its newest {records} jobs"),
+                Fault::QueueHoldsBack { records, .. } => {
+                    format!("up to {records} of its newest jobs")
+                }
                 _ => "jobs".into(),
             };
             let summary = format!(

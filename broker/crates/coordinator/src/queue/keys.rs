@@ -197,9 +197,9 @@ impl Keys {
         None
     }
 
-    /// The offset from which a starved key needs the log.
-    pub fn next_read(&mut self, progress: &Progress) -> Option<Offset> {
-        while let Some(&(from, hash)) = self.starved.first() {
+    /// The offset from which a starved key needs the log. Keys that need an offset below `start` wait.
+    pub fn next_read(&mut self, progress: &Progress, start: Offset) -> Option<Offset> {
+        while let Some(&(from, hash)) = self.starved.range((start, Hash::MIN)..).next() {
             let key = self.keys.get_mut(&hash)?;
             // A scan that follows a starved key has not found its next record so far.
             let is_followed = self.scan.follows(key.skipped?);
@@ -208,7 +208,7 @@ impl Keys {
             if next == from {
                 return Some(from);
             }
-            self.starved.pop_first();
+            self.starved.remove(&(from, hash));
             if next > key.last {
                 self.keys.remove(&hash);
                 continue;

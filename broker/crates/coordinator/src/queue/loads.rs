@@ -1,13 +1,15 @@
-//! The records that have a place in the window, and whose contents are still in the log.
+//! The records for which the window has reserved room, and whose contents are still in the log.
 //!
 //! They are read in the order of the log, not by their due times. So one read serves all of them
-//! that share a batch, and neighbors share the pages of the log's index.
+//! that share a batch, and neighbors share the pages of the log's index. Only a read from the
+//! bucket takes so long that it begins with the most urgent record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use corelog_protocol::ids::Offset;
 
+use super::due::Rank;
 use super::due_index::Indexed;
 use super::{READ_BYTES_MAX, WantedRead};
 
@@ -21,6 +23,7 @@ const EXTENT_GAP_BYTES_MAX: u32 = 4 << 10;
 #[derive(Debug, Default)]
 pub struct Loads {
     wanted: BTreeMap<Offset, Indexed>,
+    ranks: BTreeSet<Rank>,
     /// The offset of the latest read. The records below it wait until those above it are loaded.
     position: Offset,
 }
@@ -28,6 +31,7 @@ pub struct Loads {
 impl Loads {
     pub fn insert(&mut self, record: Indexed) {
         self.wanted.insert(record.rank.offset, record);
+        self.ranks.insert(record.rank);
     }
 
     pub fn get(&self, offset: Offset) -> Option<Indexed> {
@@ -38,9 +42,11 @@ impl Loads {
         self.wanted.range(offsets).next().map(|(offset, _)| *offset)
     }
 
-    pub fn next_read(&mut self) -> Option<WantedRead> {
-        let ahead = self.wanted.range(self.position..).next();
-        let (&from, _) = ahead.or_else(|| self.wanted.first_key_value())?;
+    /// `disk_start`: only the bucket has the offsets below it.
+    pub fn next_read(&mut self, disk_start: Offset) -> Option<WantedRead> {
+        let ahead = self.first_from(self.position.max(disk_start));
+        let on_disk = ahead.or_else(|| self.first_from(disk_start)).map(|record| record.rank);
+        let from = on_disk.or(self.ranks.first().copied())?.offset;
         self.position = from;
 
         let mut end = from;
@@ -85,6 +91,7 @@ impl Loads {
 
     pub fn remove(&mut self, offset: Offset) -> Option<Indexed> {
         let record = self.wanted.remove(&offset)?;
+        self.ranks.remove(&record.rank);
         if self.wanted.is_empty() {
             self.position = Offset(0);
         }

@@ -54,7 +54,6 @@ mod record;
 mod removal;
 mod revocations;
 mod roster;
-
 mod staging;
 mod status;
 #[cfg(test)]
@@ -330,17 +329,30 @@ impl Queue {
     /// Whether the state may grow. Revocations and the census are left out: they are small, and waiting would not shrink them.
     fn has_room(&self, cx: &Context<'_>) -> bool {
         let bytes = self.state_bytes() - self.progress.revocations.bytes() - self.census.bytes();
-        bytes <= self.state_limit(cx)
+
+        // The limit falls when other queues of the account grow. An index that exceeds it then must not stop the
+        // deliveries, which alone can shrink it.
+        let surplus_bytes = self.window.index_bytes().saturating_sub(self.index_limit(cx));
+        bytes - surplus_bytes <= self.state_limit(cx)
+    }
+
+    fn is_index_full(&self, cx: &Context<'_>) -> bool {
+        self.window.index_bytes() > self.index_limit(cx)
     }
 
     /// The index leaves a quarter of the state to leases and retries, so that a full one drains at
     /// full speed.
-    fn is_index_full(&self, cx: &Context<'_>) -> bool {
-        self.window.index_bytes() > self.state_limit(cx) / 4 * 3
+    fn index_limit(&self, cx: &Context<'_>) -> usize {
+        self.state_limit(cx) / 4 * 3
     }
 
     fn state_limit(&self, cx: &Context<'_>) -> usize {
         cx.budget.state_bytes.min(self.state_bytes_max).max(STATE_BYTES_MIN)
+    }
+
+    /// Says that only the bucket has the offsets below `start`. Call it after each [`Self::refresh`].
+    pub fn set_disk_start(&mut self, start: Offset) {
+        self.window.set_disk_start(start);
     }
 
     /// Says that the offsets below `start` cannot be read now. The queue asks for none of them, and

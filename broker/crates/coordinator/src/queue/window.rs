@@ -34,6 +34,8 @@ const READ_AHEAD_BYTES: usize = 2 << 20;
 const HOLD_MS_MAX: i64 = 60_000;
 /// A refill may begin so long before its first record is due.
 const REFILL_LEAD_MS: i64 = 5_000;
+/// A due record on the disks waits so long for earlier ones that must come from the bucket (I29).
+const BUCKET_WAIT_MS_MAX: i64 = 1_000;
 /// A refill moves so many records before each read, which keeps its steps short.
 const REFILL_RECORDS_MAX: usize = 1_024;
 
@@ -48,6 +50,8 @@ pub struct Window {
     index: DueIndex,
     /// A refill has begun, and has more records to move.
     is_refilling: bool,
+    /// Only the bucket has the offsets below this one.
+    disk_start: Offset,
     /// The offsets below this one cannot be read now.
     reachable_start: Offset,
     /// The records below `reachable_start` that are not loaded. They hold up no other record.
@@ -105,6 +109,10 @@ impl Window {
         self.end = Offset(0);
     }
 
+    pub fn set_disk_start(&mut self, start: Offset) {
+        self.disk_start = start;
+    }
+
     pub fn reachable_start(&self) -> Offset {
         self.reachable_start
     }
@@ -137,7 +145,7 @@ impl Window {
         match &mut self.keys {
             Some(keys) => {
                 self.head.skip(|from| progress.finished.next_missing(from));
-                keys.next_read(progress);
+                keys.next_read(progress, self.reachable_start);
             }
             None => self.head.skip(|from| progress.next_waiting(from)),
         }
@@ -156,32 +164,34 @@ impl Window {
         }
         // The loads have their room already, and a full window only exchanges records.
         if !may_grow && self.bytes() < self.bytes_max {
-            return self.loads.next_read();
+            return self.loads.next_read(self.disk_start);
         }
         self.refill(now);
 
         // While an unread record may be the next one, no load could be delivered. It might even
-        // lose its place again. So the head goes first.
+        // lose its room again. So the head goes first.
         let can_read_head = self.can_advance() && self.head.next() >= self.reachable_start;
         let is_head_urgent =
             can_read_head && self.first().is_none_or(|first| !self.head.is_before_unread(first));
-        if !is_head_urgent && let Some(load) = self.loads.next_read() {
-            return Some(load);
+        let load = if is_head_urgent { None } else { self.loads.next_read(self.disk_start) };
+        if load.as_ref().is_some_and(|load| load.from >= self.disk_start) {
+            return load;
         }
 
-        let starved = self.keys.as_mut().and_then(|keys| keys.next_read(progress));
-        let starved = starved.filter(|from| *from >= self.reachable_start);
+        let starved =
+            self.keys.as_mut().and_then(|keys| keys.next_read(progress, self.reachable_start));
 
         // Blocked records that the cache refuses have to be read a second time.
         let has_room_for_blocked = self.blocked_bytes() <= self.bytes_max / 16;
         let has_room = self.is_low() && self.bytes() < READ_AHEAD_BYTES && has_room_for_blocked;
         let wants_head = is_head_urgent || can_read_head && has_room && !self.has_backlog();
 
-        let from = starved.or(wants_head.then_some(self.head.next()))?;
-        Some(WantedRead::batches(from, self.bytes_max))
+        // A load from the bucket goes last, since the reads from the disks would wait for it.
+        let from = starved.or(wants_head.then_some(self.head.next()));
+        from.map(|from| WantedRead::batches(from, self.bytes_max)).or(load)
     }
 
-    /// Gives the earliest records of the index their places in the window.
+    /// Reserves room in the window for the earliest records of the index.
     fn refill(&mut self, now: Wall) {
         // A refill waits until it can take many records, since these share their reads.
         self.is_refilling |= self.is_low() && self.has_indexed_until(later(now, REFILL_LEAD_MS));
@@ -275,7 +285,9 @@ impl Window {
         }
 
         let is_behind_index = self.index.first().is_some_and(|first| first < record.rank);
-        if is_behind_index || record.rank.due > later(now, HOLD_MS_MAX) {
+        // After the clock has stepped back, the window may have even later records.
+        let is_last = self.order.last().is_none_or(|last| *last < record.rank);
+        if is_behind_index || is_last && record.rank.due > later(now, HOLD_MS_MAX) {
             self.index_for(offset).insert(record);
         } else {
             self.insert(record, copy());
@@ -339,11 +351,25 @@ impl Window {
 
     /// The due records in order, as long as they are loaded and no unread record can rank lower.
     pub fn available(&self, now: Wall) -> impl Iterator<Item = Offset> {
-        let is_next = move |rank: &&Rank| {
-            let is_certain = !self.can_advance() || self.head.is_before_unread(**rank);
-            rank.due <= now && is_certain && self.loads.get(rank.offset).is_none()
-        };
-        self.order.iter().take_while(is_next).map(|rank| rank.offset)
+        let mut ranks = self.order.iter().take_while(move |rank| {
+            rank.due <= now && (!self.can_advance() || self.head.is_before_unread(**rank))
+        });
+
+        // Behind a record that waits for the bucket, only those on the disks follow, after a moment.
+        let mut awaits_bucket = false;
+        std::iter::from_fn(move || {
+            loop {
+                let &Rank { due, offset } = ranks.next()?;
+                let is_loaded = self.loads.get(offset).is_none();
+                if offset < self.disk_start && (awaits_bucket || !is_loaded) {
+                    awaits_bucket = true;
+                    continue;
+                }
+                let has_its_turn = !awaits_bucket || later(due, BUCKET_WAIT_MS_MAX) <= now;
+                return (is_loaded && has_its_turn).then_some(offset);
+            }
+        })
+        .fuse()
     }
 
     /// Whether further reads may find a record that is due, if none is available.

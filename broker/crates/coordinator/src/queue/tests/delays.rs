@@ -167,3 +167,63 @@ fn record_never_passes_an_unreachable_one_that_may_have_its_key() {
     rig.queue.set_reachable_start(Offset(0));
     assert_eq!(rig.drain(), [0, 1]);
 }
+
+#[test]
+fn new_record_waits_one_second_for_evicted_ones_which_are_read_by_urgency() {
+    let mut rig = Rig::new(QueueSettings::default());
+    rig.send(&[(None, HOUR_MS - 1)]);
+    rig.send(&[(None, HOUR_MS - 2)]);
+    rig.drain();
+    rig.queue.set_disk_start(Offset(2));
+    rig.pass(HOUR_MS as u64);
+
+    rig.send(&[(None, 0)]);
+    rig.step();
+    assert_eq!(rig.queue.next_read(&rig.world.cx(), true).unwrap().from, Offset(1));
+    assert_eq!(rig.queue.availability(&rig.world.cx()), Availability::Reading);
+    rig.pass(1_000);
+    assert_eq!(rig.drain(), [2, 1, 0]);
+}
+
+#[test]
+fn index_above_a_lowered_limit_does_not_stop_its_due_records() {
+    let mut rig = Rig::new(QueueSettings { window_bytes: 64 << 10, ..QueueSettings::default() });
+    (0..10).for_each(|_| rig.send(&[(None, HOUR_MS); 1_000]));
+    rig.drain();
+
+    rig.queue.limit_state(rig.queue.index_bytes() / 2);
+    rig.pass(2 * HOUR_MS as u64);
+    for offset in 0..2 * ATTEMPTS_MIN {
+        assert_eq!(rig.lease(), Some((offset, 1)));
+    }
+}
+
+#[test]
+fn small_step_back_of_the_clock_keeps_the_order_of_window_and_index() {
+    let mut rig = Rig::new(QueueSettings { window_bytes: 8 << 10, ..QueueSettings::default() });
+    rig.pass(5_000);
+    rig.send(&[(None, 59_900); 20]);
+    rig.drain();
+    rig.world.now.wall.0 -= 1_000;
+    rig.send(&[(None, 60_500)]);
+    rig.drain();
+
+    rig.pass(HOUR_MS as u64);
+    assert_eq!(rig.drain()[..2], [20, 0]);
+}
+
+#[test]
+fn key_with_an_unreachable_record_holds_up_no_other_key() {
+    let settings =
+        QueueSettings { order_by_key: true, window_bytes: 8 << 10, ..QueueSettings::default() };
+    let mut rig = Rig::new(settings);
+    rig.send(&[(Some(1), 0); 100]);
+    rig.send(&[(Some(2), 0); 100]);
+    let firsts = [(); 2].map(|()| (rig.lease().unwrap().0, rig.lease_id));
+
+    rig.queue.set_reachable_start(Offset(100));
+    for (offset, lease) in firsts {
+        rig.ack(offset, lease, AckAction::Accept);
+    }
+    assert!(rig.drain().contains(&199));
+}

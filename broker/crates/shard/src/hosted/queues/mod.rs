@@ -62,7 +62,7 @@ const UNUSED: Nanos = Nanos::from_secs(60);
 /// Replaces `UNUSED` for a large index of due times, which only a read of all its records brings
 /// back. A worker may come by only once a day.
 const UNUSED_WITH_INDEX: Nanos = Nanos::from_secs(25 * 3_600);
-/// About a thousand records.
+/// About 650 records.
 const LARGE_INDEX_BYTES: usize = 16 << 10;
 /// Replaces `UNUSED` for queues beyond their account's share, which a tool of another account may have loaded.
 const UNUSED_BEYOND_SHARE: Nanos = Nanos::from_secs(2);

@@ -125,10 +125,11 @@ impl ActiveQueue {
         // An operator may have canceled the record whose object is missing.
         self.bucket_read.take_if(|read| self.queue.is_finished(read.offset()));
 
-        let slow_read =
-            self.bucket_read.as_ref().filter(|read| read.is_slow(context.now.monotonic));
-        let start = slow_read.and_then(|_| lane.log().disk_start(context.partition));
-        self.queue.set_reachable_start(start.unwrap_or_default());
+        let disk_start = lane.log().disk_start(context.partition).unwrap_or_default();
+        let is_slow =
+            self.bucket_read.as_ref().is_some_and(|read| read.is_slow(context.now.monotonic));
+        self.queue.set_disk_start(disk_start);
+        self.queue.set_reachable_start(if is_slow { disk_start } else { Offset(0) });
     }
 
     /// Returns the reader of the queue's next read. `None`: it needs none, or waits for the bucket.
@@ -571,10 +572,10 @@ impl PartitionQueuesHandler<'_> {
     fn start_read(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
         let PartitionQueues { queues, reader, reading, .. } = &mut *self.state;
 
-        // The names behind the latest reader go first, and then the turn starts again.
-        for is_behind in [true, false] {
+        // Round robin: first the queues whose names sort after the latest reader's, then the rest.
+        for is_after_latest in [true, false] {
             for (name, active) in queues.iter_mut() {
-                if (*name > *reading) == is_behind
+                if (*name > *reading) == is_after_latest
                     && let Some(started) = active.start_read(cx, &self.context, lane)
                 {
                     *reader = started;
