@@ -9,7 +9,7 @@
 //!
 //! Every failure of the bucket is [`Read::Failed`], which readers repeat. Only an intact catalog, or an operator, says that offsets are lost.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use corelog_base::io::bucket::BucketError;
@@ -39,6 +39,11 @@ const FINISHED_LIFETIME: Nanos = Nanos::from_secs(1);
 /// How long an unfinished and a finished chunk keep their memory from a waiting load.
 const UNFINISHED_GRACE: Nanos = Nanos::from_secs(1);
 const FINISHED_GRACE: Nanos = Nanos::from_millis(100);
+/// How long a *spared* chunk keeps its memory. Its reader has come too late for the same chunk before.
+const SPARED_TIME: Nanos = Nanos::from_secs(60);
+const SPARED_BYTES_MAX: usize = 2 << 20;
+/// A forgotten miss only costs its reader another load.
+const MISSES_MAX: usize = 1_024;
 /// How long readers get the error of a load, before it is tried again.
 pub(super) const FAILURE_LIFETIME: Nanos = Nanos::from_secs(1);
 
@@ -50,6 +55,8 @@ pub struct Shelf {
     chunks: BTreeMap<(PartitionId, Offset), Chunk>,
     /// Each failed load with the time of its failure.
     failures: BTreeMap<(PartitionId, Offset), Monotonic>,
+    /// The chunks that were dropped unread.
+    misses: BTreeSet<(PartitionId, Offset)>,
     /// When the next chunk gives its memory to a waiting load.
     next_release: Option<Monotonic>,
 }
@@ -77,6 +84,7 @@ struct Chunk {
     aborted: Vec<AbortedRange>,
     /// The size that was asked for.
     load_bytes: usize,
+    /// Lies in the future while the chunk is spared.
     used_at: Monotonic,
     progress: Progress,
     /// All batches below this offset have been read.
@@ -91,6 +99,8 @@ struct Chunk {
 enum Progress {
     Unread,
     Begun,
+    /// A queue has taken a few batches out of it. That reader goes on at once, or never.
+    Probed,
     Finished,
 }
 
@@ -147,6 +157,12 @@ impl BucketReads {
         }
 
         let read = self.read_loaded(cx, partition, offset, bytes_max, pieces);
+        if let Some(chunk) = self.shelf.take_up(partition, offset, cx.io.now.monotonic)
+            && chunk.progress == Progress::Begun
+            && !chunk.is_read_on
+        {
+            chunk.progress = Progress::Probed;
+        }
         if !is_single {
             self.read_ahead(cx, partition, offset);
         }
@@ -167,7 +183,7 @@ impl BucketReads {
         };
         cx.common.counters.reads_bucket += 1;
 
-        let was_begun = chunk.progress == Progress::Begun;
+        let was_begun = matches!(chunk.progress, Progress::Begun | Progress::Probed);
         let compacted_end = Offset(cx.tail.upkeep.compacted_end(partition));
         let read = chunk.serve(cx.io.memory, offset, bytes_max as usize, compacted_end, pieces);
         let has_read_through = was_begun && chunk.progress == Progress::Finished;
@@ -184,6 +200,7 @@ impl BucketReads {
 
     /// See [`crate::Log::load`].
     pub fn load(&mut self, cx: &ReadContext<'_, '_>, fetch: &ColdFetch<'_>) -> Vec<LoadId> {
+        // These partitions have batches, or will get them. A fetch needs only a few such to make progress.
         let mut supplied_count = 0;
         for cold in fetch.partitions {
             let load = self.shelf.loads.get(&(cold.partition, cold.offset));
@@ -270,6 +287,9 @@ impl BucketReads {
         let shelf = &mut self.shelf;
         let share = index.bucket().read_bytes_max() / (2 * shelf.reader_count().max(1) + 2);
         load.bytes = bytes.min(share.clamp(LOAD_BYTES_MIN, LOAD_BYTES_MAX));
+        if shelf.misses.contains(&key) {
+            load.bytes = bytes.min(LOAD_BYTES_MIN);
+        }
         load.next_chunk = shelf.next_start(partition, from);
 
         let mut job = Job::new(load.run(index));
@@ -292,8 +312,8 @@ impl BucketReads {
     pub fn drop_unread(&mut self) -> usize {
         let oldest = self.shelf.chunks.iter().min_by_key(|(_, chunk)| chunk.used_at);
         let Some((&key, chunk)) = oldest else { return 0 };
-        let bytes = chunk.extents.iter().map(|(_, bytes)| bytes.len()).sum();
-        self.shelf.chunks.remove(&key);
+        let bytes = chunk.bytes();
+        self.shelf.displace(key);
         bytes
     }
 }
@@ -312,7 +332,8 @@ impl Shelf {
     ) {
         self.failures.retain(|_, failed_at| now < *failed_at + FAILURE_LIFETIME);
         self.chunks.retain(|_, chunk| {
-            chunk.progress != Progress::Finished || now < chunk.used_at + FINISHED_LIFETIME
+            matches!(chunk.progress, Progress::Unread | Progress::Begun)
+                || now < chunk.used_at + FINISHED_LIFETIME
         });
 
         let loads = self.loads.iter_mut();
@@ -329,9 +350,19 @@ impl Shelf {
         let awaited = self.chunks.iter().take_while(|(_, chunk)| chunk.memory.is_awaited());
         self.next_release = None;
         match awaited.map(|(key, chunk)| (chunk.grace_end(), *key)).min() {
-            Some((grace_end, key)) if grace_end <= now => _ = self.chunks.remove(&key),
+            Some((grace_end, key)) if grace_end <= now => self.displace(key),
             Some((grace_end, _)) => self.next_release = Some(grace_end),
             None => {}
+        }
+    }
+
+    /// Drops a chunk for the sake of its memory.
+    fn displace(&mut self, key: (PartitionId, Offset)) {
+        if self.chunks.remove(&key).is_some_and(|chunk| chunk.progress == Progress::Unread) {
+            if self.misses.len() >= MISSES_MAX {
+                self.misses.clear();
+            }
+            self.misses.insert(key);
         }
     }
 
@@ -343,8 +374,15 @@ impl Shelf {
         result: Result<Option<Chunk>, BucketError>,
     ) -> Option<BucketError> {
         match result {
-            Ok(chunk) => {
-                self.chunks.extend(chunk.map(|chunk| (key, Chunk { used_at: now, ..chunk })));
+            Ok(None) => None,
+            Ok(Some(chunk)) => {
+                // A fetch with live records waits for no load. So under pressure a slow consumer would miss each of its
+                // chunks. The lane spares one small chunk at a time.
+                let is_spared = self.misses.remove(&key)
+                    && chunk.bytes() <= SPARED_BYTES_MAX
+                    && self.chunks.values().all(|other| other.used_at <= now);
+                let used_at = if is_spared { now + SPARED_TIME } else { now };
+                self.chunks.insert(key, Chunk { used_at, ..chunk });
                 None
             }
             Err(error) => {
@@ -500,11 +538,15 @@ impl Load {
 }
 
 impl Chunk {
+    fn bytes(&self) -> usize {
+        self.extents.iter().map(|(_, bytes)| bytes.len()).sum()
+    }
+
     /// The time from which a waiting load may take the chunk's memory.
     fn grace_end(&self) -> Monotonic {
         match self.progress {
             Progress::Unread | Progress::Begun => self.used_at + UNFINISHED_GRACE,
-            Progress::Finished => self.used_at + FINISHED_GRACE,
+            Progress::Probed | Progress::Finished => self.used_at + FINISHED_GRACE,
         }
     }
 

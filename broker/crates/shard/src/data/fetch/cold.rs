@@ -9,7 +9,7 @@ use corelog_base::io::jobs::JobId;
 use corelog_log::{ColdFetch, ColdPartition, ColdSource, LoadId, Log, Read};
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use super::{FetchHandler, FetchJob, PassEnd};
+use super::{FetchHandler, FetchJob, PassEnd, READ_BYTES_MIN};
 use crate::lanes::Lanes;
 use crate::lanes::lane::ReadOwner;
 use crate::step::work::cost;
@@ -222,7 +222,12 @@ fn start_loads(
 
     // A load needs memory for its blocks too, hence the half.
     let account_room = if job.reserve_bytes.is_some() { 0 } else { cx.room_for(&job.loan) / 2 };
-    let room = if round == FetchRound::First { account_room } else { 0 };
+    let mut room = if round == FetchRound::First { account_room } else { 0 };
+
+    // A fetch that does not wait for its load pays nothing for it, and must not flush the shelves with it.
+    if job.has_answer(cx, cold_lanes) {
+        room = room.min(lanes.read_ahead_room(cx).max(READ_BYTES_MIN));
+    }
 
     // A native fetch predicts the next one. The rounds of a Kafka fetch do not, so the last of them names the next one.
     let mut ahead_room = 0;
