@@ -1,4 +1,7 @@
-//! One walk: finds its start in the index, orders the pieces of the file, and ends with its answer.
+//! A *walk* reads every entry of a segment from an index point on. It serves followers, repairs and
+//! searches by time, and reports damage.
+//!
+//! A walk finds its start in the index, orders the pieces of the file, and ends with its answer.
 
 use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::limits::BLOCK_BYTES;

@@ -20,7 +20,7 @@ const ORDERS_PER_WAKE: usize = 32;
 pub struct Load {
     id: LoadId,
     /// The partitions that need further batches. Sorted, each partition once.
-    positions: Vec<Position>,
+    partitions: Vec<PartitionProgress>,
     /// Includes the bytes of the gather in flight.
     bytes_left: usize,
     /// The load goes from this segment to the newest one, and then turns to the older ones.
@@ -33,7 +33,7 @@ pub struct Load {
 
 /// How far a partition is loaded.
 #[derive(Debug)]
-pub struct Position {
+pub struct PartitionProgress {
     partition: PartitionId,
     stock: Stock,
     stock_bytes_max: usize,
@@ -53,7 +53,7 @@ struct Barrier {
 struct Running {
     sequence: u64,
     bytes_max: usize,
-    /// A later fetch has replaced the positions for which it was planned.
+    /// A later fetch has replaced the partitions for which it was planned.
     is_outdated: bool,
 }
 
@@ -63,7 +63,7 @@ pub struct NextGather {
     pub limits: Limits,
 }
 
-impl Position {
+impl PartitionProgress {
     pub fn new(partition: PartitionId, stock: Stock, stock_bytes_max: usize) -> Self {
         Self { partition, stock, stock_bytes_max, sequence: 0 }
     }
@@ -98,21 +98,21 @@ impl Position {
 }
 
 impl Load {
-    /// `positions`: in the order in which the consumer needs them.
+    /// `partitions`: in the order in which the consumer needs them.
     pub fn new(
         cx: &ReadContext<'_, '_>,
         shelf: &mut Shelf,
         id: LoadId,
-        mut positions: Vec<Position>,
+        mut partitions: Vec<PartitionProgress>,
         bytes: usize,
     ) -> Self {
-        positions.retain_mut(|position| position.advance(cx, shelf).is_some());
-        let first_sequence = first_sequence(cx.segments, &positions);
-        positions.sort_by_key(|position| position.partition);
-        positions.dedup_by_key(|position| position.partition);
+        partitions.retain_mut(|progress| progress.advance(cx, shelf).is_some());
+        let first_sequence = first_sequence(cx.segments, &partitions);
+        partitions.sort_by_key(|progress| progress.partition);
+        partitions.dedup_by_key(|progress| progress.partition);
         Self {
             id,
-            positions,
+            partitions,
             bytes_left: bytes,
             first_sequence,
             barrier: None,
@@ -134,22 +134,22 @@ impl Load {
     }
 
     pub fn is_complete(&self) -> bool {
-        self.bytes_left == 0 || self.positions.is_empty()
+        self.bytes_left == 0 || self.partitions.is_empty()
     }
 
     /// Whether both loads need the same batch next, and so are probably for the same consumer.
     pub fn overlaps(&self, other: &Self) -> bool {
-        other.positions.iter().any(|other| self.end_of(other.partition) == Some(other.stock.end))
+        other.partitions.iter().any(|other| self.end_of(other.partition) == Some(other.stock.end))
     }
 
     fn end_of(&self, partition: PartitionId) -> Option<Offset> {
-        let at = self.positions.binary_search_by_key(&partition, |position| position.partition);
-        Some(self.positions[at.ok()?].stock.end)
+        let at = self.partitions.binary_search_by_key(&partition, |progress| progress.partition);
+        Some(self.partitions[at.ok()?].stock.end)
     }
 
     /// Goes on with the partitions of the consumer's latest fetch. Two loads would read the same blocks.
     pub fn take_over(&mut self, later: Self) {
-        self.positions = later.positions;
+        self.partitions = later.partitions;
         self.first_sequence = later.first_sequence;
         self.bytes_left = self.bytes_left.max(later.bytes_left);
         self.barrier = None;
@@ -179,12 +179,13 @@ impl Load {
         let point_count: u64 = wants.iter().map(|want| u64::from(want.point_count)).sum();
         let keeps_together = stored_bytes < point_count * LARGE_POINT_BYTES;
 
-        // If the first full partition stops all others, it needs some slack. Otherwise most would stay below their limits.
+        // The first partition that reaches its limit stops its neighbors too. Doubling the limits
+        // lets most of them load a whole fetch before that.
         let slack = if keeps_together { 2 } else { 1 };
-        let positions =
-            self.positions.iter().filter(|position| position.sequence == segment.sequence);
-        for (want, position) in wants.iter_mut().zip(positions) {
-            let room = (slack * position.stock_bytes_max).saturating_sub(position.stock.bytes);
+        let partitions =
+            self.partitions.iter().filter(|progress| progress.sequence == segment.sequence);
+        for (want, progress) in wants.iter_mut().zip(partitions) {
+            let room = (slack * progress.stock_bytes_max).saturating_sub(progress.stock.bytes);
             want.bytes_max = u32::try_from(room).unwrap_or(u32::MAX);
         }
 
@@ -198,25 +199,25 @@ impl Load {
         Some(NextGather { segment, wants, limits })
     }
 
-    /// Returns the next segment, and a want for each position in it.
+    /// Returns the next segment, and a want for each partition in it.
     fn next_wants(
         &mut self,
         cx: &ReadContext<'_, '_>,
         shelf: &mut Shelf,
     ) -> Option<(ReadableSegment, Vec<Want>)> {
-        // The loop repeats only if the cleaner or another load has moved all positions out of that segment.
+        // The loop repeats only if the cleaner or another load has moved all partitions out of that segment.
         loop {
-            let sequences = self.positions.iter().map(|position| position.sequence);
+            let sequences = self.partitions.iter().map(|progress| progress.sequence);
             let sequence =
                 sequences.min_by_key(|sequence| sequence.wrapping_sub(self.first_sequence))?;
 
             let mut found_segment = None;
             let mut wants = Vec::new();
-            self.positions.retain_mut(|position| {
-                if position.sequence != sequence {
+            self.partitions.retain_mut(|progress| {
+                if progress.sequence != sequence {
                     return true;
                 }
-                let Some((segment, want)) = position.advance(cx, shelf) else { return false };
+                let Some((segment, want)) = progress.advance(cx, shelf) else { return false };
                 if segment.sequence == sequence {
                     found_segment = Some(segment);
                     wants.push(want);
@@ -254,12 +255,12 @@ impl Load {
             is_segment_done = true;
             self.barrier = Some(Barrier { sequence, position: barrier });
         }
-        self.positions.retain_mut(|position| {
-            if position.sequence != sequence {
+        self.partitions.retain_mut(|progress| {
+            if progress.sequence != sequence {
                 return true;
             }
-            let has_more = position.advance(cx, shelf).is_some();
-            has_more && !(is_segment_done && position.sequence == sequence)
+            let has_more = progress.advance(cx, shelf).is_some();
+            has_more && !(is_segment_done && progress.sequence == sequence)
         });
 
         self.order_count += order_count;
@@ -274,17 +275,17 @@ impl Load {
 impl Barrier {
     /// The same place, counted from the start of another segment. 0 if it does not reach into that segment.
     fn position_in(self, segments: &Segments, sequence: u64) -> u64 {
-        if self.position == 0 || sequence < self.sequence {
+        if sequence < self.sequence {
             return 0;
         }
         self.position.saturating_sub(bytes_between(segments, self.sequence, sequence))
     }
 }
 
-/// The first position chooses the segment, so none starves. But the partitions that are a little further behind catch up
+/// The first partition chooses the segment, so none starves. But the partitions that are a little further behind catch up
 /// first. Otherwise they would need the same blocks again, a little later.
-fn first_sequence(segments: &Segments, positions: &[Position]) -> u64 {
-    let Some(chosen) = positions.first().map(|position| position.sequence) else { return 0 };
+fn first_sequence(segments: &Segments, partitions: &[PartitionProgress]) -> u64 {
+    let Some(chosen) = partitions.first().map(|progress| progress.sequence) else { return 0 };
     let mut first = chosen;
     let mut distance = 0;
     for sealed in segments.sealed().iter().rev().skip_while(|sealed| sealed.sequence >= chosen) {

@@ -6,7 +6,7 @@
 use corelog_base::io::time::Monotonic;
 
 use super::gather::{Gather, Gathered, Receiver};
-use super::load::{Load, NextGather, Position};
+use super::load::{Load, NextGather, PartitionProgress};
 use super::shelf::{Shelf, Stock};
 use super::{ColdFetch, ColdPartition, ReadContext, Reads};
 use crate::step::{ColdSource, LoadId, LogEvent};
@@ -79,15 +79,15 @@ impl Supply {
     }
 
     /// Each partition may have one fetch in stock, or its share of `target_bytes`. So one that is far behind leaves room to others.
-    fn into_positions(mut self, target_bytes: usize) -> Vec<Position> {
+    fn into_progress(mut self, target_bytes: usize) -> Vec<PartitionProgress> {
         let share = target_bytes / self.partitions.len().max(1);
 
         // The partitions without any batches come first, so that they choose where the load begins.
         self.partitions.sort_by_key(|(cold, stock)| (stock.bytes > 0, cold.found_bytes > 0));
-        let position_of = |(cold, stock): (ColdPartition, Stock)| {
-            Position::new(cold.partition, stock, share.max(cold.bytes_max as usize))
+        let progress_of = |(cold, stock): (ColdPartition, Stock)| {
+            PartitionProgress::new(cold.partition, stock, share.max(cold.bytes_max as usize))
         };
-        self.partitions.into_iter().map(position_of).collect()
+        self.partitions.into_iter().map(progress_of).collect()
     }
 }
 
@@ -104,7 +104,7 @@ impl Reads {
         self.issued += 1;
         let mut id = LoadId { source: ColdSource::Disk, number: self.issued };
         let target_bytes = if ahead_bytes > 0 { supply.target_bytes(fetch) } else { 0 };
-        let load = Load::new(cx, &mut self.shelf, id, supply.into_positions(target_bytes), bytes);
+        let load = Load::new(cx, &mut self.shelf, id, supply.into_progress(target_bytes), bytes);
 
         // A consumer may have joined several fetches into this one. Then one of their loads goes on for all.
         let mut earlier: Vec<_> =

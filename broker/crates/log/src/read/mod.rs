@@ -11,6 +11,15 @@
 //!   and searches by time. It also takes over wherever a gather finds no batch, and only a walk reports damage.
 //!
 //! A queue also reads single records, each as an [`extent`].
+//!
+//! | word | meaning |
+//! | --- | --- |
+//! | want | The offsets that a gather reads of one partition. |
+//! | stock | A partition's batches on the shelf, from the consumer's next offset on. |
+//! | full partition | A partition whose stock has reached its limit. |
+//! | barrier | A file position 32 MiB after a full partition's next batch. A plan takes no further point below it. |
+//! | miss | An offset that no load has brought, so the fetch reads it by itself. |
+//! | extent | A range of bytes in a segment. In `bucket`: a partition's batches in a pack. |
 
 mod bucket;
 mod cached;

@@ -2,7 +2,7 @@
 //! committed entries with verified checksums.
 //!
 //! The batches of one gather are a *lot*, and share their memory. A lot has an *item* for each of its partitions.
-//! It is *unread* until all its items were fetched, and so long it leaves only if the shard needs the memory.
+//! A lot is *unread* until all its items are fetched. The shard decides when to drop an unread lot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -214,7 +214,8 @@ impl Shelf {
             next = served.end;
         }
 
-        // The items behind `next` become unread again, if another consumer has fetched them or a reply has dropped them.
+        // Items up to `next` are fetched. Later ones become unread, even if they were fetched
+        // before, since this consumer still needs them.
         let mut end = cold.offset;
         for (key, item) in self.items.range_mut(ending_from(cold.partition, cold.offset)) {
             if item.start > end {

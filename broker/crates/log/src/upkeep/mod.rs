@@ -28,7 +28,7 @@ const CHECKPOINT_TICKS: u64 = 3;
 pub struct CheckpointSchedule {
     /// Earliest time of the next lane checkpoint that is not urgent.
     allowed_at: Monotonic,
-    /// Disk bytes of the state that has gone into a reserve since the last lane checkpoint.
+    /// Bytes of reserved disk space that the batches of groups and queues have taken since the last lane checkpoint.
     uncovered_state_bytes: u64,
     /// Size of the last lane checkpoint, if the log had no room for it.
     refused_bytes: Option<usize>,
