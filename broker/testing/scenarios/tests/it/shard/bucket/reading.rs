@@ -475,3 +475,30 @@ fn reader_of_one_partition_after_another_gets_the_memory_of_finished_ones_within
     let counters = scene.cluster.shard(1).lane_counters();
     assert!(counters.map(|(_, log)| log.reads_bucket).sum::<u64>() >= count as u64);
 }
+
+#[test]
+fn slow_consumer_gets_its_evicted_partition_although_other_readers_need_all_memory() {
+    let mut scene = Scene::with(TopicSettings::unlimited(3), |shard| shard.memory_bytes = 8 << 20);
+    scene.attach(&attachment()).unwrap();
+
+    let count = scene.cluster.shard(1).config().memory_bytes / 8 / (4 * FILLER_BYTES) + 4;
+    let create = |number| scene.create(&topic_create(&format!("t{number}"), 3))[1];
+    let others: Vec<_> = (0..count).map(create).collect();
+    for partition in &others {
+        (0..4).for_each(|_| scene.produce(*partition, &"x".repeat(FILLER_BYTES)));
+    }
+    let cold = scene.partitions[1];
+    scene.evict(cold);
+    let live = scene.create(&topic_create("live", 3))[1];
+    scene.produce(live, "live");
+
+    let mut has_cold_records = || {
+        let reply = scene.call(live, &fetch_of(&[(cold, 0), (live, 0)], 500, 1)).unwrap();
+        scene.pass(Nanos::from_secs(2));
+        for &other in &others {
+            scene.call(other, &fetch_of(&[(other, 0)], 300, 1)).unwrap();
+        }
+        !records(&reply)[0].1.is_empty()
+    };
+    assert_eq!([(); 3].map(|()| has_cold_records()), [false, false, true]);
+}
