@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
-use corelog_base::limits::FRAME_BYTES_HARD;
+use corelog_base::limits::{FETCH_BYTES_MAX, FRAME_BYTES_HARD};
 use corelog_controller::GroupConfigEdit;
 use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
 use corelog_protocol::message::{
@@ -86,10 +86,11 @@ impl FetchDialect {
         }
     }
 
-    /// Upper bound of the whole reply, but for its first batch. `frame_bytes_max`: the limit of a native frame.
-    pub fn reply_bytes_max(&self, frame_bytes_max: usize) -> usize {
+    /// Upper bound of the whole reply, but for its first batch. A native client may bound its frames
+    /// as the broker does, unless it has asked for more.
+    pub fn reply_bytes_max(&self, fetch: &Fetch, frame_bytes_max: usize) -> usize {
         match self {
-            Self::Native => frame_bytes_max,
+            Self::Native => frame_bytes_max.max(fetch.bytes_max.min(FETCH_BYTES_MAX) as usize),
             Self::Kafka { .. } => FRAME_BYTES_HARD,
         }
     }

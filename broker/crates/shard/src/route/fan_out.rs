@@ -84,9 +84,8 @@ impl FanOuts {
         // The parts share the byte limits. A Kafka client gets the shares of idle shards in its further rounds.
         let count = shares.len() as u32;
         let bytes_min = fetch.bytes_min.div_ceil(count);
-        let reply_bytes_max = dialect.reply_bytes_max(cx.config.frame_bytes_max);
-        let bytes_max =
-            (fetch.bytes_max.min(FETCH_BYTES_MAX).min(reply_bytes_max as u32) / count).max(1);
+        let reply_bytes_max = dialect.reply_bytes_max(&fetch, cx.config.frame_bytes_max);
+        let bytes_max = (fetch.bytes_max.min(FETCH_BYTES_MAX) / count).max(1);
         let merge = Merge::fetch(fetch.partitions.clone(), reply_bytes_max);
         self.start(caller, shares, merge, |positions| {
             let partitions = pick(&fetch.partitions, positions);

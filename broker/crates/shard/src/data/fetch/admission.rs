@@ -41,7 +41,9 @@ impl Fetches {
         let bytes_max = if takes_batches { FETCH_BYTES_MAX } else { u32::MAX };
         fetch.bytes_max = fetch.bytes_max.clamp(1, bytes_max);
         // Batches rarely fill a reply to the last byte. Rounded up, since a fetch of 0 bytes would never wait.
-        fetch.bytes_min = fetch.bytes_min.min(fetch.bytes_max.div_ceil(2));
+        let limits = fetch.partitions.iter().map(|wanted| wanted.bytes_max);
+        let reachable_bytes = limits.fold(0, u32::saturating_add).clamp(1, fetch.bytes_max);
+        fetch.bytes_min = fetch.bytes_min.min(reachable_bytes.div_ceil(2));
 
         let wait = Nanos::from_millis(u64::from(fetch.wait_max_ms));
         let job = FetchJob {

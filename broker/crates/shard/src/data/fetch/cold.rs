@@ -166,7 +166,7 @@ impl FetchHandler<'_> {
         // The deadline bounds the wait for new records and for the bucket. As in Kafka, it does not bound a read of the disk.
         job.cold.awaited = loads;
         if job.cold.awaits_disk() {
-            let bytes = job.records_bytes_max(cx).min(cx.room_for(&job.loan) / 4);
+            let bytes = (job.fetch.bytes_max as usize).min(cx.room_for(&job.loan) / 4);
             job.reserve_for_read(cx, bytes);
         } else if job.is_due(cx) && !job.polls_only_the_bucket(&cold_lanes) {
             return Some(PassEnd::Answer);
@@ -216,7 +216,7 @@ fn start_loads(
     cold_lanes: &[ColdLane],
 ) -> Vec<AwaitedLoad> {
     let round = job.dialect.round();
-    let reply_bytes = job.records_bytes_max(cx);
+    let reply_bytes = job.fetch.bytes_max as usize;
     let partitions = cold_lanes.iter().flat_map(|cold| &cold.partitions);
     lanes.on_cold_fetch(cx, partitions.map(|cold| cold.found_bytes as usize).sum());
 

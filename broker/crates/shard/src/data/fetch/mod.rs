@@ -120,15 +120,7 @@ pub(crate) struct Fetches {
 
 impl FetchJob {
     fn reply_bytes_max(&self, cx: &Cx<'_>) -> usize {
-        self.dialect.reply_bytes_max(cx.config.frame_bytes_max)
-    }
-
-    /// The bytes of records that the client asks for, and that its protocol can carry.
-    fn records_bytes_max(&self, cx: &Cx<'_>) -> usize {
-        match self.dialect {
-            FetchDialect::Native => self.reply_bytes_max(cx).min(self.fetch.bytes_max as usize),
-            FetchDialect::Kafka { .. } => self.fetch.bytes_max as usize,
-        }
+        self.dialect.reply_bytes_max(&self.fetch, cx.config.frame_bytes_max)
     }
 
     /// Whether the fetch waits for no further commit.

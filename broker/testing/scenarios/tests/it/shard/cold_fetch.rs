@@ -86,3 +86,17 @@ fn fetch_that_waits_for_a_load_makes_no_pass_for_the_loads_of_others() {
     assert_eq!(world.take(client).iter().flat_map(counts).collect::<Vec<_>>(), [2; 40]);
     assert_eq!(world.counter(0, "fetch_waits"), 40);
 }
+
+#[test]
+fn native_fetch_gets_more_than_a_frame_and_awaits_no_minimum_beyond_its_partition() {
+    let mut world = World::with(1, |config| config.frame_bytes_max = 64 << 10);
+    let (client, partitions) = world.orders(1);
+    for _ in 0..5 {
+        world.commit(client, partitions[0], &batch(&"x".repeat(50_000), 1));
+    }
+
+    let mut fetch = fetch_of(&[(partitions[0], 0)], 60_000, 1 << 20);
+    fetch.bytes_max = 4 << 20;
+    fetch.partitions[0].bytes_max = 210_000;
+    assert_eq!(records(&world.call(client, 1, &fetch))[0].1.len(), 4);
+}

@@ -451,7 +451,8 @@ fn fetch_reads_no_further_partitions_once_a_batch_has_not_fitted_into_its_reply(
     };
     let (client, before) = (world.client(0), read_bytes(&world));
     let wanted: Vec<_> = partitions.iter().map(|partition| (*partition, 0)).collect();
-    let fetched = records(&world.call(client, 1, &fetch_of(&wanted, 0, 0)));
+    let fetch = Fetch { bytes_max: 256 << 10, ..fetch_of(&wanted, 0, 0) };
+    let fetched = records(&world.call(client, 1, &fetch));
     assert_eq!(fetched.iter().filter(|(_, records)| !records.is_empty()).count(), 2);
     assert_eq!((read_bytes(&world) - before) / 100_000, 2, "batches read from the disk");
 }

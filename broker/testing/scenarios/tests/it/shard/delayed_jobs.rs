@@ -8,7 +8,7 @@ use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::queue_headers::NOT_BEFORE_MS;
 use corelog_protocol::message::{
-    AckAction, QueueAck, QueueConfigure, QueueFetch, QueueFetchReply, QueueSettings, Status,
+    AckAction, QueueAck, QueueConfigure, QueueFetch, QueueFetchReply, QueueSettings, Space, Status,
     StatusReply,
 };
 use corelog_sim::scene::{Client, World};
@@ -79,6 +79,8 @@ impl Scene {
     fn new(backlog: Backlog) -> Self {
         let mut world = World::with(1, move |config| {
             config.memory_bytes = backlog.memory_bytes;
+            config.frame_bytes_max =
+                config.frame_bytes_max.max(backlog.jobs_per_batch * (backlog.job_bytes + 60));
             config.log.segment_bytes = backlog.segment_bytes;
         });
         let (client, partitions) = world.orders(1);
@@ -224,6 +226,9 @@ fn tiny_job_of_a_costly_batch_costs_about_one_block() {
         ..SMALL
     };
     let mut scene = Scene::new(backlog);
+
+    // The cleaner would move the batch out of its nearly empty segment.
+    scene.world.call(scene.client, 1, &Space { pause_cleaner: Some(true), topics_from: None });
     scene.work_for(LEAD_MS - MINUTE_MS);
     let read_before = scene.read_bytes();
     scene.work_for(20 * MINUTE_MS);

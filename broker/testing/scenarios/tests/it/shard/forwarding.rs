@@ -86,7 +86,9 @@ fn first_partition_of_a_fetch_wins_if_the_records_of_two_shards_exceed_the_frame
         world.take_one(client).ack();
     }
     for [first, second] in [[local, remote], [remote, local]] {
-        let frame = world.call(clients[0], 5, &fetch_of(&[(first, 0), (second, 0)], 0, 1));
+        let mut fetch = fetch_of(&[(first, 0), (second, 0)], 0, 1);
+        fetch.bytes_max = 256 << 10;
+        let frame = world.call(clients[0], 5, &fetch);
         let mut found = records(&frame);
         found.retain(|(_, records)| !records.is_empty());
         assert_eq!(found.iter().map(|(fetched, _)| fetched.partition).collect::<Vec<_>>(), [first]);
