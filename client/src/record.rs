@@ -33,6 +33,8 @@ pub struct Record<'a> {
     pub stages: bool,
     /// When work queues may deliver the record. None: after the queue's own delay.
     pub due: Option<Due>,
+    /// Time from the send until the record's result. None: the client's delivery timeout.
+    pub deadline: Option<Duration>,
 }
 
 impl<'a> Record<'a> {
@@ -49,6 +51,7 @@ impl<'a> Record<'a> {
             level: None,
             stages: false,
             due: None,
+            deadline: None,
         }
     }
 
@@ -100,6 +103,36 @@ impl<'a> Record<'a> {
     #[must_use]
     pub const fn not_before_ms(mut self, time_ms: i64) -> Self {
         self.due = Some(Due::AtMs(time_ms));
+        self
+    }
+
+    /// Gives the record its result within this time after the send, in place of the client's delivery timeout.
+    ///
+    /// | result | meaning |
+    /// | --- | --- |
+    /// | `Ok` | The record is stored, once. |
+    /// | a [definite](crate::Error::is_definite) error | The record is not stored, and never will be. |
+    /// | any other error | The record has left this process without an answer. It is stored at most once, perhaps later. |
+    ///
+    /// A record that has not left the process by its deadline never leaves it. The other records keep their order, and
+    /// their own deadlines. A record with a deadline does not wait for the memory budget: it fails with
+    /// [`Error::Full`](crate::Error::Full). A transaction refuses it, since all its records have one outcome.
+    ///
+    /// ```no_run
+    /// # use corelog::{Builder, Record};
+    /// # use std::time::Duration;
+    /// # let producer = Builder::from_env().connect()?.producer();
+    /// let order = Record::to("orders").value("3 apples").deadline(Duration::from_millis(20));
+    /// match producer.send(&order).and_then(|delivery| delivery.wait()) {
+    ///     Ok(_) => println!("stored"),
+    ///     Err(error) if error.is_definite() => println!("never stored: {error}"),
+    ///     Err(error) => println!("unknown: {error}"),
+    /// }
+    /// # Ok::<(), std::io::Error>(())
+    /// ```
+    #[must_use]
+    pub const fn deadline(mut self, after: Duration) -> Self {
+        self.deadline = Some(after);
         self
     }
 

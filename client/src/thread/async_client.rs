@@ -130,7 +130,9 @@ impl AsyncProducer {
     /// If the record was not accepted; then nothing happened.
     pub async fn send(&self, record: &Record<'_>) -> Result<Delivery, Error> {
         self.retry_with_room(|| {
-            Some(self.try_send(record)).filter(|it| !matches!(it, Err(Error::Full)))
+            let sent = self.try_send(record);
+            let must_wait = matches!(sent, Err(Error::Full)) && record.deadline.is_none();
+            (!must_wait).then_some(sent)
         })
         .await
     }

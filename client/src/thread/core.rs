@@ -366,6 +366,7 @@ impl Core {
     pub(super) fn on_writable(&mut self, now: Now, link: LinkId) {
         let Some(socket) = self.sockets.get(link) else { return };
         let is_established = socket.on_writable();
+        self.engine.expire_records(now, &mut self.effects);
         self.on_connect_progress(now, link, is_established);
     }
 

@@ -95,7 +95,7 @@ impl Producer {
             for record in records[next..].iter().take(RECORDS_PER_STEP) {
                 match core.engine.enqueue(now, record, Token::OneOf(Arc::clone(results), next)) {
                     Ok(()) => {}
-                    Err((Error::Full, _)) => {
+                    Err((Error::Full, _)) if record.deadline.is_none() => {
                         has_room = false;
                         break;
                     }
@@ -178,7 +178,7 @@ impl Producer {
                     step.finish_accepted(accepted);
                     return Ok(());
                 }
-                Err((Error::Full, back)) if may_block => token = back,
+                Err((Error::Full, back)) if may_block && record.deadline.is_none() => token = back,
                 Err((error, token)) => {
                     if let Token::Handle(cell) = token {
                         core.cells.give_back(cell);

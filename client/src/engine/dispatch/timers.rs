@@ -1,13 +1,11 @@
 //! Timers: end of linger, delivery deadlines, retries, overdue answers.
 
-use std::collections::VecDeque;
-
 use crate::engine::cluster::context::Retry;
 use crate::engine::producer::deadlines::Due;
 use crate::engine::producer::objective::Objective;
 use crate::engine::producer::produce::Producer;
 use crate::engine::step::time::Monotonic;
-use crate::engine::{Context, Effects, Engine};
+use crate::engine::{Context, Effects, Engine, Now};
 
 impl<T> Engine<T> {
     /// Time at which to report [`Event::Timer`](crate::engine::Event::Timer), unless another event comes first. May be earlier
@@ -47,11 +45,41 @@ impl<T> Engine<T> {
                 Retry::Fetches(_) => {}
             }
         }
-        producer.on_deadlines(cx, effects);
-        cx.expire_requests(effects);
-        consumers.report_outages(cx, effects);
+        self.on_deadlines(effects);
+        self.context.expire_requests(effects);
+        self.consumers.report_outages(&self.context, effects);
         self.check_links(effects);
         self.context.addresses.resolve_if_due(self.context.now, effects);
+    }
+
+    /// Fails the records whose deadline has come. A driver calls this, and carries out the effects, before it continues
+    /// to write to a socket that was full. A late timer would otherwise let an expired record leave.
+    pub fn expire_records(&mut self, now: Now, effects: &mut Effects<T>) {
+        self.context.now = now.monotonic;
+        self.on_deadlines(effects);
+        self.pump_all(effects);
+    }
+
+    fn on_deadlines(&mut self, effects: &mut Effects<T>) {
+        while let Some((_, due)) =
+            self.producer.next_deadline().filter(|&(at, _)| at <= self.context.now)
+        {
+            self.producer.deadlines.remove_first();
+            match due {
+                Due::Batch { partition, batch } => {
+                    // A broker drops an incomplete frame. The link's other batches are sent again, and stored once.
+                    if let Some(connection) =
+                        self.producer.connection_with_unsent(&self.context, partition, batch)
+                    {
+                        self.close_link(connection, effects);
+                    }
+                    self.producer.expire_records(&mut self.context, partition, batch, effects);
+                }
+                Due::Pending { topic, number } => {
+                    self.producer.expire_pending(&mut self.context, topic, number, effects)
+                }
+            }
+        }
     }
 }
 
@@ -81,21 +109,8 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Fails the records whose delivery deadline has passed.
-    fn on_deadlines(&mut self, cx: &mut Context, effects: &mut Effects<T>) {
-        while let Some((_, due)) = self.next_deadline().filter(|&(at, _)| at <= cx.now) {
-            self.deadlines.remove_first();
-            match due {
-                Due::Batch { partition, batch } => {
-                    self.on_batch_deadline(cx, partition, batch, effects);
-                }
-                Due::Pending { topic } => self.expire_pending(cx, topic, effects),
-            }
-        }
-    }
-
     /// Next deadline that still has unfinished records. Drops obsolete ones before it.
-    pub(crate) fn next_deadline(&mut self) -> Option<(Monotonic, Due)> {
+    fn next_deadline(&mut self) -> Option<(Monotonic, Due)> {
         while let Some((at, due)) = self.deadlines.first() {
             if !self.is_obsolete(at, due) {
                 return Some((at, due));
@@ -105,13 +120,14 @@ impl<T> Producer<T> {
         None
     }
 
-    /// Whether all records that this deadline is for are finished.
+    /// Whether the records of this entry are finished, or their batch has another entry by now.
     fn is_obsolete(&self, at: Monotonic, due: Due) -> bool {
         match due {
-            Due::Batch { batch, partition } => !self.queues[partition].holds(batch),
-            Due::Pending { topic } => {
-                let oldest = self.pending.get(&topic).and_then(VecDeque::front);
-                oldest.is_none_or(|pending| pending.deadline > at)
+            Due::Batch { batch, partition } => {
+                self.queues[partition].get(batch).is_none_or(|batch| batch.next_deadline() != at)
+            }
+            Due::Pending { topic, number } => {
+                self.pending.get(&topic).is_none_or(|records| !records.contains_key(&number))
             }
         }
     }

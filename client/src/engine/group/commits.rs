@@ -7,8 +7,8 @@ use corelog_protocol::message::{CommittedOffset, GroupCommit};
 
 use super::Commits;
 use super::member::{InProgress, Member};
-use super::session::nanos;
 use crate::Error;
+use crate::engine::step::time::nanos;
 use crate::engine::{
     AdminReply, AdminRequest, AssignmentId, Effect, Monotonic, Position, RequestId,
 };

@@ -12,7 +12,7 @@ use super::commits::SentCommit;
 use super::member::{InProgress, Member, MemberState, Stage};
 use super::positions::Beginning;
 use crate::engine::cluster::context::{Context, Retry};
-use crate::engine::step::time::MILLIS;
+use crate::engine::step::time::{MILLIS, nanos};
 use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
 use crate::{Error, ErrorCode};
 
@@ -92,10 +92,6 @@ impl Session {
 /// The client's name, for people, and a random number.
 fn new_id(cx: &mut Context) -> String {
     format!("{:.48}-{:016x}", cx.config.client_name, cx.random.next_u64())
-}
-
-pub(super) fn nanos(duration: Duration) -> u64 {
-    duration.as_nanos().try_into().unwrap_or(u64::MAX)
 }
 
 /// A timeout for the wire, where 0 stands for the broker's default.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::pool::Builder;
+use super::record_deadlines::{RecordDeadlines, Timing};
 use super::sequencer::{BatchSequence, EarlierSequences};
 use crate::engine::step::time::Monotonic;
 use crate::{Durability, Error};
@@ -15,6 +16,7 @@ pub(crate) struct Batch<T> {
     /// Increases over all batches of the engine.
     pub id: u64,
     pub kind: BatchKind,
+    /// The tokens of the records without a result. An expired record has none, but may still be in the body.
     pub tokens: Vec<T>,
     pub record_count: u32,
     pub body: Body,
@@ -25,7 +27,11 @@ pub(crate) struct Batch<T> {
     pub linger_until: Monotonic,
     /// End of the wait for the answers to earlier batches.
     pub gather_until: Monotonic,
+    /// When the first record was accepted.
+    pub accepted_at: Monotonic,
+    /// The latest deadline of any record.
     pub deadline: Monotonic,
+    pub record_deadlines: RecordDeadlines,
     pub state: BatchState,
     /// Error of the last refused attempt.
     pub refusal: Option<Error>,
@@ -73,6 +79,43 @@ pub(crate) enum BatchState {
 impl<T> Batch<T> {
     pub(crate) fn is_open(&self) -> bool {
         !self.is_closed
+    }
+
+    /// Counts a record that the body has just taken.
+    pub(crate) fn add_record(&mut self, token: T, timing: Timing) {
+        if timing.has_own_deadline || !self.record_deadlines.is_empty() {
+            self.add_deadline(timing);
+        }
+        self.tokens.push(token);
+        self.record_count += 1;
+    }
+
+    fn add_deadline(&mut self, timing: Timing) {
+        // The records so far have shared the deadline of the batch.
+        if self.record_deadlines.is_empty() {
+            for position in 0..self.record_count {
+                self.record_deadlines.push(position, self.deadline);
+            }
+        }
+        self.record_deadlines.push(self.record_count, timing.deadline);
+        self.deadline = self.deadline.max(timing.deadline);
+
+        // Send at once if lingering would use more than half of the record's time.
+        let half_time = timing.accepted_at.after(timing.deadline.since(timing.accepted_at) / 2);
+        if self.linger_until.max(self.gather_until) > half_time {
+            self.linger_until = timing.accepted_at;
+            self.gather_until = timing.accepted_at;
+        }
+    }
+
+    /// The earliest deadline of any record without a result.
+    pub(crate) fn next_deadline(&self) -> Monotonic {
+        self.record_deadlines.earliest().unwrap_or(self.deadline)
+    }
+
+    /// Whether the body has records whose failure is reported already.
+    pub(crate) fn has_expired_records(&self) -> bool {
+        self.tokens.len() < self.record_count as usize
     }
 
     /// Takes no more records.

@@ -19,8 +19,8 @@ pub(crate) enum Due {
         /// Index of the partition.
         partition: usize,
     },
-    /// Records that wait for their topic's metadata.
-    Pending { topic: usize },
+    /// A record that waits for its topic's metadata.
+    Pending { topic: usize, number: u64 },
 }
 
 #[derive(Debug, Default)]

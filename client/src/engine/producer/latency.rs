@@ -1,8 +1,5 @@
 //! Connects the producer with its latency objective: feeds it measurements, and reports when its state changes.
 
-use std::collections::VecDeque;
-
-use super::deadlines::Due;
 use super::produce::Producer;
 use crate::engine::cluster::context::Context;
 use crate::engine::step::time::Monotonic;
@@ -10,23 +7,22 @@ use crate::engine::{Effect, Effects, ObjectiveReport, ObjectiveState};
 
 impl<T> Producer<T> {
     /// Records the latency of a delivered batch.
-    pub(crate) fn note_latency(&mut self, cx: &Context, records: u64, deadline: Monotonic) {
+    pub(crate) fn note_latency(&mut self, cx: &Context, records: u64, accepted_at: Monotonic) {
+        let age = cx.now.since(accepted_at);
         if let Some(objective) = &mut self.objective {
-            objective.on_delivered(records, age(cx, deadline));
+            objective.on_delivered(records, age);
         }
     }
 
     /// Age of the oldest record in flight, ns.
-    fn oldest_age(&mut self, cx: &Context) -> Option<u64> {
-        let (deadline, due) = self.next_deadline()?;
-        let oldest = match due {
-            Due::Batch { .. } => deadline,
-            Due::Pending { topic } => {
-                let pending = self.pending.get(&topic).and_then(VecDeque::front);
-                pending.map_or(deadline, |pending| pending.deadline)
-            }
-        };
-        Some(age(cx, oldest))
+    fn oldest_age(&self, cx: &Context) -> Option<u64> {
+        let of_batches = self.queues.iter().filter_map(|queue| {
+            let mut batches = queue.in_flight.iter().chain(&queue.waiting);
+            Some(batches.find(|batch| !batch.tokens.is_empty())?.accepted_at)
+        });
+        let pending = self.pending.values().filter_map(|records| records.values().next());
+        let oldest = pending.map(|record| record.timing.accepted_at).chain(of_batches).min()?;
+        Some(cx.now.since(oldest))
     }
 
     pub(crate) fn evaluate_objective(&mut self, cx: &Context, effects: &mut Effects<T>) {
@@ -53,9 +49,4 @@ impl<T> Producer<T> {
         }
         effects.push(Effect::Objective(report));
     }
-}
-
-/// Age of a record with this delivery deadline, ns.
-fn age(cx: &Context, deadline: Monotonic) -> u64 {
-    cx.config.producer.delivery_nanos_max.saturating_sub(deadline.since(cx.now))
 }

@@ -1,9 +1,10 @@
 //! Records on their way out, until each is delivered or has failed.
 //!
-//! `produce` batches and sends them, and `outcomes` handles the answers.
+//! `produce` batches and sends them, `outcomes` handles the answers, and `expiry` the deadlines.
 
 pub(crate) mod batch;
 pub(crate) mod deadlines;
+pub(crate) mod expiry;
 pub(crate) mod flushes;
 pub(crate) mod latency;
 pub(crate) mod objective;
@@ -12,5 +13,6 @@ pub(crate) mod pending;
 pub(crate) mod pool;
 pub(crate) mod produce;
 pub(crate) mod queue;
+pub(crate) mod record_deadlines;
 pub(crate) mod sequencer;
 pub(crate) mod split;

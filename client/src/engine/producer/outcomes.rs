@@ -1,4 +1,4 @@
-//! Outcomes of sent batches: acknowledged, refused, connection lost, deadline passed. Each record ends in exactly one
+//! Outcomes of sent batches: acknowledged, refused, connection lost. Each record ends in exactly one
 //! effect, `Delivered` or `Failed`.
 
 use std::sync::Arc;
@@ -244,56 +244,7 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Fails a batch at its delivery deadline, if it is not finished yet.
-    pub(crate) fn on_batch_deadline(
-        &mut self,
-        cx: &mut Context,
-        at: usize,
-        id: u64,
-        effects: &mut Effects<T>,
-    ) {
-        let queue = &mut self.queues[at];
-        if let Some(index) = queue.waiting.iter().position(|batch| batch.id == id) {
-            if let Some(batch) = queue.waiting.remove(index) {
-                let error = self.deadline_error(cx, at, &batch);
-                self.conclude(cx, at, batch, Err(error), effects);
-            }
-        } else if let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) {
-            match batch.state.clone() {
-                BatchState::Sent { .. } => {
-                    // The batch stays in the window until its answer arrives or the connection is lost.
-                    batch.state = BatchState::Expired;
-                    let (tokens, flush) = (std::mem::take(&mut batch.tokens), batch.kind.flush);
-                    let error = Error::DeadlineExceeded { sent: true };
-                    self.fail(cx, at, tokens, flush, error, effects);
-                }
-                BatchState::Refused { error, .. } => {
-                    let error = match batch.outcome_unknown {
-                        true => Error::DeadlineExceeded { sent: true },
-                        false => error,
-                    };
-                    self.fail_in_flight(cx, at, id, error, effects);
-                }
-                BatchState::Expired | BatchState::Waiting => {}
-            }
-        }
-        self.reschedule_queue(cx, at);
-    }
-
-    /// Error of a batch whose deadline passed while it waited to be sent.
-    fn deadline_error(&self, cx: &Context, at: usize, batch: &Batch<T>) -> Error {
-        // No leader: the error is a passed deadline, not an unreachable broker.
-        let has_leader = cx.topics.partitions[at].leader().is_some();
-        let is_connected = !has_leader || cx.connections[self.queues[at].connection].is_open();
-        match &batch.refusal {
-            _ if batch.outcome_unknown => Error::DeadlineExceeded { sent: true },
-            Some(refusal) if !matches!(refusal, Error::Unreachable(_)) => refusal.clone(),
-            _ if is_connected => Error::DeadlineExceeded { sent: false },
-            _ => cx.unreachable(),
-        }
-    }
-
-    fn reschedule_queue(&mut self, cx: &mut Context, at: usize) {
+    pub(super) fn reschedule_queue(&mut self, cx: &mut Context, at: usize) {
         self.queues[at].requeue_refused(cx.now);
         self.wake_queue(cx, at);
     }
@@ -327,7 +278,7 @@ impl<T> Producer<T> {
             // The failure was reported at the deadline.
             return;
         }
-        let Batch { tokens, kind, deadline, .. } = batch;
+        let Batch { mut tokens, kind, accepted_at, record_deadlines, record_count, .. } = batch;
         let acked = match outcome {
             Ok(acked) => acked,
             // An earlier attempt without an answer may have been appended, whatever the error of this attempt.
@@ -344,7 +295,7 @@ impl<T> Producer<T> {
             Err(error) => return self.fail(cx, at, tokens, kind.flush, error, effects),
         };
         let records = tokens.len() as u64;
-        self.note_latency(cx, records, deadline);
+        self.note_latency(cx, records, accepted_at);
         cx.counters.records_delivered += records;
         let ack = acked.map(|acked| acked.ack);
         let leader = acked.map(|acked| {
@@ -352,16 +303,29 @@ impl<T> Producer<T> {
             Leader { broker: connection.broker, shard: connection.shard }
         });
         let partition = &cx.topics.partitions[at];
-        effects.push(Effect::Delivered(Delivered {
-            topic: Arc::clone(&cx.topics[partition.topic].name),
-            partition: partition.number,
-            base_offset: ack.map(|ack| ack.base_offset),
-            level: ack.map_or(kind.level, |ack| ack.level),
-            append_time_ms: ack.map_or(0, |ack| ack.append_time),
-            leader,
-            stages: ack.and_then(|ack| ack.stages),
-            tokens,
-        }));
+        let delivered = |position: u32, tokens| {
+            Effect::Delivered(Delivered {
+                topic: Arc::clone(&cx.topics[partition.topic].name),
+                partition: partition.number,
+                base_offset: ack.map(|ack| ack.base_offset.advance(position.into())),
+                level: ack.map_or(kind.level, |ack| ack.level),
+                append_time_ms: ack.map_or(0, |ack| ack.append_time),
+                leader,
+                stages: ack.and_then(|ack| ack.stages),
+                tokens,
+            })
+        };
+
+        if records == u64::from(record_count) {
+            effects.push(delivered(0, tokens));
+        } else {
+            // The records that have expired in flight have offsets too, between these runs.
+            let mut rest = tokens.drain(..);
+            for (position, count) in record_deadlines.runs() {
+                effects.push(delivered(position, rest.by_ref().take(count).collect()));
+            }
+        }
+        self.pool.return_deadlines(record_deadlines);
         self.on_records_done(kind.flush, records, effects);
     }
 

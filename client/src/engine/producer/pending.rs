@@ -1,6 +1,6 @@
 //! Records that wait for the metadata of their topic.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_protocol::batch::{Header, NewRecord, record_bytes_max};
@@ -8,8 +8,8 @@ use corelog_protocol::batch::{Header, NewRecord, record_bytes_max};
 use super::batch::BatchKind;
 use super::deadlines::Due;
 use super::produce::Producer;
+use super::record_deadlines::Timing;
 use crate::engine::cluster::context::Context;
-use crate::engine::step::time::Monotonic;
 use crate::engine::{Effect, Effects, Failed};
 use crate::{Error, Record};
 
@@ -25,7 +25,7 @@ pub(crate) struct Pending<T> {
     timestamp_ms: i64,
     kind: BatchKind,
     token: T,
-    pub deadline: Monotonic,
+    pub timing: Timing,
     /// Bytes counted in the memory budget.
     bytes: usize,
 }
@@ -36,7 +36,7 @@ impl<T> Pending<T> {
         timestamp_ms: i64,
         kind: BatchKind,
         token: T,
-        deadline: Monotonic,
+        timing: Timing,
         bytes: usize,
     ) -> Self {
         let headers = record.headers.iter();
@@ -50,20 +50,20 @@ impl<T> Pending<T> {
             timestamp_ms,
             kind,
             token,
-            deadline,
+            timing,
             bytes,
         }
     }
 }
 
 impl<T> Producer<T> {
-    /// Keeps a record until the topic's metadata has been refreshed.
-    pub(crate) fn add_pending(&mut self, topic: usize, pending: Pending<T>) {
-        let Pending { deadline, bytes, .. } = pending;
-        self.pending.entry(topic).or_default().push_back(pending);
+    /// Keeps a record until the topic's metadata has been refreshed. `number` rises with each record.
+    pub(crate) fn add_pending(&mut self, topic: usize, number: u64, pending: Pending<T>) {
+        let Pending { timing, bytes, .. } = pending;
+        self.pending.entry(topic).or_default().insert(number, pending);
         self.memory_used += bytes;
         self.prune_timers();
-        self.deadlines.add(deadline, Due::Pending { topic });
+        self.deadlines.add(timing.deadline, Due::Pending { topic, number });
     }
 
     /// Appends the pending records of a topic to its partitions, since the metadata is known. Records for a missing
@@ -75,23 +75,15 @@ impl<T> Producer<T> {
         effects: &mut Effects<T>,
     ) {
         let pending = self.pending.remove(&topic).unwrap_or_default();
-        let (waiting, ready): (VecDeque<_>, VecDeque<_>) =
-            pending.into_iter().partition(|it| cx.topics[topic].must_wait_for(it.partition));
+        let (waiting, ready): (BTreeMap<_, _>, BTreeMap<_, _>) = pending
+            .into_iter()
+            .partition(|(_, record)| cx.topics[topic].must_wait_for(record.partition));
         // Must be set before records are appended, since that reads the deadlines of pending records.
         if !waiting.is_empty() {
             self.pending.insert(topic, waiting);
         }
-        for Pending {
-            partition,
-            key,
-            value,
-            headers,
-            timestamp_ms,
-            kind,
-            token,
-            deadline,
-            bytes,
-        } in ready
+        for Pending { partition, key, value, headers, timestamp_ms, kind, token, timing, bytes } in
+            ready.into_values()
         {
             self.memory_used -= bytes;
             let headers: Vec<Header<'_>> = headers
@@ -108,7 +100,7 @@ impl<T> Producer<T> {
             let appended = match self.choose_partition(cx, topic, partition, record.key, bytes) {
                 Err(error) => Err((error, token)),
                 Ok(at) => self
-                    .append(cx, at, &record, kind, token, deadline)
+                    .append(cx, at, &record, kind, token, timing)
                     .map(|_| self.wake_queue(cx, at)),
             };
             if let Err((error, token)) = appended {
@@ -135,16 +127,17 @@ impl<T> Producer<T> {
         error: &Error,
         effects: &mut Effects<T>,
     ) {
-        while let Some(pending) = self.pending.get_mut(&topic).and_then(VecDeque::pop_front) {
+        for pending in self.pending.remove(&topic).unwrap_or_default().into_values() {
             self.fail_pending_one(cx, topic, pending, error.clone(), effects);
         }
     }
 
-    /// Fails the pending records of a topic whose deadline has passed.
+    /// Fails a pending record whose deadline has passed.
     pub(crate) fn expire_pending(
         &mut self,
         cx: &mut Context,
         topic: usize,
+        number: u64,
         effects: &mut Effects<T>,
     ) {
         let connection = cx.metadata_connection();
@@ -152,11 +145,10 @@ impl<T> Producer<T> {
             true => Error::DeadlineExceeded { sent: false },
             false => cx.unreachable(),
         };
-        while let Some(queue) = self.pending.get_mut(&topic)
-            && queue.front().is_some_and(|pending| pending.deadline <= cx.now)
-            && let Some(pending) = queue.pop_front()
+        if let Some(pending) =
+            self.pending.get_mut(&topic).and_then(|records| records.remove(&number))
         {
-            self.fail_pending_one(cx, topic, pending, error.clone(), effects);
+            self.fail_pending_one(cx, topic, pending, error, effects);
         }
     }
 

@@ -6,6 +6,7 @@ use corelog_protocol::batch::{BatchBuilder, set_producer};
 use corelog_protocol::produce::Produce;
 
 use super::batch::Body;
+use super::record_deadlines::RecordDeadlines;
 use super::sequencer::ProducerSequence;
 
 /// Maximum size of each pool.
@@ -30,6 +31,7 @@ pub(crate) struct BatchPool<T> {
     builders: Vec<Box<Builder>>,
     buffers: Vec<Arc<Vec<u8>>>,
     tokens: Vec<Vec<T>>,
+    deadlines: Vec<RecordDeadlines>,
 }
 
 /// A batch builder and the maximum bytes of its batch.
@@ -58,6 +60,7 @@ impl<T> BatchPool<T> {
             builders: Vec::new(),
             buffers: Vec::new(),
             tokens: Vec::new(),
+            deadlines: Vec::new(),
         }
     }
 
@@ -93,6 +96,18 @@ impl<T> BatchPool<T> {
         tokens.clear();
         if self.tokens.len() < POOL_MAX && tokens.capacity() > 0 {
             self.tokens.push(tokens);
+        }
+    }
+
+    /// An empty list for the deadlines of a batch.
+    pub(crate) fn deadlines(&mut self) -> RecordDeadlines {
+        self.deadlines.pop().unwrap_or_default()
+    }
+
+    pub(crate) fn return_deadlines(&mut self, mut deadlines: RecordDeadlines) {
+        deadlines.clear();
+        if self.deadlines.len() < POOL_MAX {
+            self.deadlines.push(deadlines);
         }
     }
 

@@ -18,11 +18,12 @@ use super::objective::Objective;
 use super::pending::Pending;
 use super::pool::{BatchPool, Builder, RECORDS_PER_BATCH};
 use super::queue::Queue;
+use super::record_deadlines::Timing;
 use super::sequencer::EarlierSequences;
 use crate::engine::cluster::context::{Context, FRAME_BYTES_HARD, Retry};
 use crate::engine::connection::link::{UNANSWERED, UnansweredBatch};
 use crate::engine::connection::request_table::{ProduceRequest, Request};
-use crate::engine::step::time::{MILLIS, Monotonic, Wall};
+use crate::engine::step::time::{MILLIS, Monotonic, Wall, nanos};
 use crate::engine::{Effect, Effects, FlushId, Outgoing, ProducerConfig};
 use crate::{Durability, Error, Partitioner, Record, Refusal, partition_of_key};
 
@@ -39,8 +40,8 @@ pub(crate) struct Producer<T> {
     pub accepted_at: Wall,
     /// One queue per partition, by the index of the partition.
     pub queues: Vec<Queue<T>>,
-    /// Records that wait for metadata, by topic.
-    pub pending: BTreeMap<usize, VecDeque<Pending<T>>>,
+    /// Records that wait for metadata, by topic and then in the order of their acceptance.
+    pub pending: BTreeMap<usize, BTreeMap<u64, Pending<T>>>,
     /// Bytes counted against `memory_bytes_max`.
     pub memory_used: usize,
     next_batch: u64,
@@ -147,10 +148,15 @@ impl<T> Producer<T> {
             stages: record.stages,
             flush: self.flushes.next(),
         };
-        let deadline = cx.now.after(cx.config.producer.delivery_nanos_max);
+        let timeout = record.deadline.map_or(cx.config.producer.delivery_nanos_max, nanos);
+        let timing = Timing {
+            accepted_at: cx.now,
+            deadline: cx.now.after(timeout),
+            is_chosen: record.deadline.is_some(),
+        };
         if cx.topics[topic].must_wait_for(record.partition) {
-            let pending = Pending::new(record, new.timestamp, kind, token, deadline, cost);
-            self.add_pending(topic, pending);
+            let pending = Pending::new(record, new.timestamp, kind, token, timing, cost);
+            self.add_pending(topic, cx.counters.records_accepted, pending);
             self.on_accepted(cx, kind.flush);
             cx.describe_topic(topic);
             return Ok(Sendable::Anywhere);
@@ -159,7 +165,7 @@ impl<T> Producer<T> {
             Ok(at) => at,
             Err(error) => return Err((error, token)),
         };
-        let appended = self.append(cx, at, &new, kind, token, deadline)?;
+        let appended = self.append(cx, at, &new, kind, token, timing)?;
         self.on_accepted(cx, kind.flush);
         self.wake_queue(cx, at);
         let has_leader = cx.topics.partitions[at].leader().is_some();
@@ -167,8 +173,9 @@ impl<T> Producer<T> {
             cx.describe_topic(topic);
             return Ok(Sendable::Anywhere);
         }
-        // A new batch sets timers, and so may any record under an objective.
-        let keeps_timers = appended == Appended::ToOpenBatch && self.objective.is_none();
+        // A new batch sets timers, and so may any record with a deadline or under an objective.
+        let keeps_timers =
+            appended == Appended::ToOpenBatch && !timing.is_chosen && self.objective.is_none();
         let queue = &self.queues[at];
         Ok(match keeps_timers && queue.is_waiting_for_answer(cx.now) {
             true => Sendable::Nothing,
@@ -228,7 +235,7 @@ impl<T> Producer<T> {
         record: &NewRecord<'_>,
         kind: BatchKind,
         token: T,
-        deadline: Monotonic,
+        timing: Timing,
     ) -> Result<Appended, (Error, T)> {
         // At level `none` the batch is gone when the broker refuses it, together with its other records.
         if !kind.level.is_acknowledged()
@@ -246,23 +253,29 @@ impl<T> Producer<T> {
             && let Body::Open(builder) = &mut batch.body
         {
             let before = builder.batch.len_bytes();
-            // All records of a batch expire at the deadline of the first. So a record that comes much later begins a
-            // new batch.
+            // Without chosen deadlines, all records of a batch expire with the first. So a record that comes much later
+            // begins a new batch.
             let age_max = cx.config.producer.delivery_nanos_max / 8;
-            let is_alike = deadline.since(batch.deadline) <= age_max && batch.kind == kind;
+            let is_alike =
+                timing.accepted_at.since(batch.accepted_at) <= age_max && batch.kind == kind;
             if is_alike && builder.batch.push(record).is_ok() {
                 let added = builder.batch.len_bytes() - before + size_of::<T>();
                 batch.bytes += added;
-                batch.tokens.push(token);
-                batch.record_count += 1;
                 self.memory_used += added;
+
+                let timer_at = batch.next_deadline();
+                batch.add_record(token, timing);
+                if batch.next_deadline() < timer_at {
+                    self.deadlines
+                        .add(timing.deadline, Due::Batch { batch: batch.id, partition: at });
+                }
                 return Ok(Appended::ToOpenBatch);
             }
             batch.close();
         }
         match self.builder_with(record) {
             Ok(builder) => {
-                self.add_batch(cx, at, builder, kind, token, deadline);
+                self.add_batch(cx, at, builder, kind, token, timing);
                 Ok(Appended::ToNewBatch)
             }
             Err(reason) => Err((Error::InvalidRecord(reason), token)),
@@ -295,7 +308,7 @@ impl<T> Producer<T> {
         builder: Box<Builder>,
         kind: BatchKind,
         token: T,
-        deadline: Monotonic,
+        timing: Timing,
     ) {
         self.prune_timers();
         let id = self.next_batch;
@@ -304,34 +317,37 @@ impl<T> Producer<T> {
         let ProducerConfig { linger_nanos, gather_nanos, .. } = cx.config.producer;
         let linger_until = cx.now.after(linger_nanos);
         let gather_until = cx.now.after(gather_nanos);
-        if gather_until > linger_until && !self.queues[at].is_empty() {
-            cx.retries.insert((gather_until, Retry::Partition(at)));
-        }
-        let mut tokens = self.pool.tokens();
-        tokens.push(token);
         let bytes = builder.batch.len_bytes() + BATCH_OVERHEAD_BYTES + size_of::<T>();
         self.memory_used += bytes;
-        self.queues[at].waiting.push_back(Batch {
+        let mut batch = Batch {
             id,
             kind,
-            tokens,
-            record_count: 1,
+            tokens: self.pool.tokens(),
+            record_count: 0,
             body: Body::Open(builder),
             is_closed: false,
             bytes,
             linger_until,
             gather_until,
-            deadline,
+            accepted_at: timing.accepted_at,
+            deadline: timing.deadline,
+            record_deadlines: self.pool.deadlines(),
             state: BatchState::Waiting,
             refusal: None,
             sequence: None,
             earlier: EarlierSequences::default(),
             outcome_unknown: false,
-        });
+        };
+        batch.add_record(token, timing);
+
+        if batch.gather_until > batch.linger_until && !self.queues[at].is_empty() {
+            cx.retries.insert((batch.gather_until, Retry::Partition(at)));
+        }
+        self.queues[at].waiting.push_back(batch);
         if linger_nanos > 0 {
             self.lingering.push_back((linger_until, at, id));
         }
-        self.deadlines.add(deadline, Due::Batch { batch: id, partition: at });
+        self.deadlines.add(timing.deadline, Due::Batch { batch: id, partition: at });
     }
 
     /// Lists the queue as ready on its connection if the next batch may be sent. First moves the queue to the leader's
@@ -371,6 +387,13 @@ impl<T> Producer<T> {
             if link.produce_bytes >= cx.config.producer.window_bytes {
                 return;
             }
+            // Behind a full socket, a record could be withdrawn only by closing the link. So it waits here.
+            let next = self.queues[at].waiting.front();
+            if link.sent < link.ordered
+                && next.is_some_and(|batch| !batch.record_deadlines.is_empty())
+            {
+                return;
+            }
             let frame_bytes_max = link.peer_frame_bytes;
             cx.connections[connection].ready.pop_front();
             let queue = &mut self.queues[at];
@@ -380,6 +403,14 @@ impl<T> Producer<T> {
                 continue;
             }
             if !queue.may_send(&cx.topics.partitions[at], cx.now, window) {
+                continue;
+            }
+            // The timer may come later than the event that lets this batch go.
+            if let Some(late) =
+                queue.waiting.front().filter(|batch| batch.next_deadline() <= cx.now)
+            {
+                let id = late.id;
+                self.expire_records(cx, at, id, effects);
                 continue;
             }
             let Some(batch) = queue.waiting.pop_front() else { continue };
@@ -401,6 +432,13 @@ impl<T> Producer<T> {
         frame_bytes_max: usize,
         effects: &mut Effects<T>,
     ) {
+        if batch.has_expired_records()
+            && !batch.outcome_unknown
+            && !cx.config.producer.sends_expired_records
+        {
+            return self.drop_expired(cx, at, batch, effects);
+        }
+
         let mut sequence = None;
         if batch.kind.level.is_acknowledged() {
             let sequencer = &mut self.queues[at].sequencer;

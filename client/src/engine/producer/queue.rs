@@ -73,10 +73,20 @@ impl<T> Queue<T> {
         self.in_flight.front().or(self.waiting.front()).map(|batch| batch.id)
     }
 
-    /// Whether the batch is unfinished. Both lists are sorted by id.
-    pub(crate) fn holds(&self, id: u64) -> bool {
-        let is_in = |list: &VecDeque<Batch<T>>| list.binary_search_by_key(&id, |it| it.id).is_ok();
-        is_in(&self.in_flight) || is_in(&self.waiting)
+    /// Returns an unfinished batch. Both lists are sorted by id.
+    pub(crate) fn get(&self, id: u64) -> Option<&Batch<T>> {
+        let lists = [&self.in_flight, &self.waiting];
+        lists.into_iter().find_map(|list| list.get(index_in(list, id)?))
+    }
+
+    pub(crate) fn get_mut(&mut self, id: u64) -> Option<&mut Batch<T>> {
+        let lists = [&mut self.in_flight, &mut self.waiting];
+        lists.into_iter().find_map(|list| list.get_mut(index_in(list, id)?))
+    }
+
+    /// Removes and returns an unfinished batch.
+    pub(crate) fn remove(&mut self, id: u64) -> Option<Batch<T>> {
+        self.take(id).or_else(|| self.waiting.remove(index_in(&self.waiting, id)?))
     }
 
     /// Whether the next batch may be sent, as far as this partition is concerned. The connection has a window of its
@@ -204,4 +214,8 @@ impl<T> Queue<T> {
             self.waiting.push_front(batch);
         }
     }
+}
+
+fn index_in<T>(list: &VecDeque<Batch<T>>, id: u64) -> Option<usize> {
+    list.binary_search_by_key(&id, |batch| batch.id).ok()
 }

@@ -1,7 +1,7 @@
 //! Builds new batches from one that a broker does not take, so that no record fails because of its neighbors.
 //!
 //! A batch may be too large for its leader: it was filled before the client knew the limit of that broker or of its topic.
-//! Or its topic is compacted, and some of its records have no key.
+//! Or its topic is compacted, and some of its records have no key. Or some of its records have expired.
 
 use corelog_protocol::batch::{BatchView, NewRecord, PushError, Record};
 
@@ -55,11 +55,31 @@ impl<T> Producer<T> {
         let Some(parts) = parts.filter(|_| has_key.contains(&false)) else {
             return self.conclude(cx, at, batch, Err(error), effects);
         };
+        batch.record_deadlines.retain(|position| has_key.get(position as usize) == Some(&true));
         let mut has_key = has_key.into_iter();
         let keyless = batch.tokens.extract_if(.., |_| has_key.next() == Some(false)).collect();
         let flush = batch.kind.flush;
         self.requeue_parts(at, batch, parts);
         self.fail(cx, at, keyless, flush, error, effects);
+    }
+
+    /// Puts a copy of the batch without its expired records at the front of the queue. No broker may have the batch.
+    pub(crate) fn drop_expired(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        mut batch: Batch<T>,
+        effects: &mut Effects<T>,
+    ) {
+        let bytes = self.pool.build(&mut batch.body, None, |_| {});
+        let mut are_live = (0..).map(|position| batch.record_deadlines.contains(position));
+        match split(&bytes, 0, |_| are_live.next() == Some(true)) {
+            Some(parts) => self.requeue_parts(at, batch, parts),
+            None => {
+                let error = Error::InvalidRecord("its batch cannot be built again");
+                self.conclude(cx, at, batch, Err(error), effects);
+            }
+        }
     }
 
     /// Replaces a batch with the parts from [`split`].
@@ -70,8 +90,10 @@ impl<T> Producer<T> {
                 (batch.id + u64::from(start), batch.tokens.split_off(start as usize));
             let bytes = builder.batch.len_bytes() + BATCH_OVERHEAD_BYTES + size_of_val(&tokens[..]);
             self.memory_used += bytes;
-            self.deadlines.add(batch.deadline, Due::Batch { batch: id, partition: at });
-            self.queues[at].waiting.push_front(Batch {
+            let record_deadlines = batch.record_deadlines.split_off(start as usize);
+            let part = Batch {
+                deadline: record_deadlines.latest().unwrap_or(batch.deadline),
+                record_deadlines,
                 id,
                 tokens,
                 bytes,
@@ -83,7 +105,9 @@ impl<T> Producer<T> {
                 sequence: None,
                 earlier: EarlierSequences::default(),
                 ..batch
-            });
+            };
+            self.deadlines.add(part.next_deadline(), Due::Batch { batch: id, partition: at });
+            self.queues[at].waiting.push_front(part);
         }
     }
 }

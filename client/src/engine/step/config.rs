@@ -85,6 +85,8 @@ pub struct ProducerConfig {
     pub memory_bytes_max: usize,
     /// Partition choice for records without key and partition. Default sticky.
     pub partitioner: Partitioner,
+    /// The simulator's planted bug: a batch is sent together with its expired records. Default false.
+    pub sends_expired_records: bool,
 }
 
 impl Config {
@@ -126,6 +128,7 @@ impl Default for ProducerConfig {
             delivery_nanos_max: 30_000 * MILLIS,
             memory_bytes_max: 64 << 20,
             partitioner: Partitioner::Sticky,
+            sends_expired_records: false,
         }
     }
 }

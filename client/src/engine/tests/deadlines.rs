@@ -1,5 +1,7 @@
 //! Delivery deadlines: late records fail on time, and finished ones leave no entries behind.
 
+use std::time::Duration;
+
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::TopicDescribeReply;
 
@@ -81,4 +83,110 @@ fn late_record_does_not_join_an_old_waiting_batch() {
     in_flight.iter().zip(1..).for_each(|(request, base)| scene.ack(request, base));
     let batches: Vec<_> = scene.requests().iter().map(ClientRequest::values).collect();
     assert_eq!(batches, [vec!["r3".to_owned(), "soon".into()], vec!["late".into()]]);
+}
+
+const UNSENT: Error = Error::DeadlineExceeded { sent: false };
+const UNKNOWN: Error = Error::DeadlineExceeded { sent: true };
+
+/// Sends the records together, as `r1` for token 1 and so on. Each has a deadline in ms, or none.
+fn send_together(scene: &mut Scene, records: &[(u64, Option<u64>)]) {
+    for &(token, deadline_ms) in records {
+        let value = format!("r{token}");
+        let mut record = Scene::record("t", Some(0), &value);
+        record.deadline = deadline_ms.map(Duration::from_millis);
+        scene.engine.enqueue(scene.now, &record, token).unwrap();
+    }
+    scene.engine.send_enqueued(&mut scene.effects);
+    scene.apply_effects();
+}
+
+fn delivered(base: u64, tokens: &[u64]) -> Report {
+    Report::Delivered { partition: 0, base: Some(base), tokens: tokens.to_vec() }
+}
+
+#[test]
+fn expired_records_leave_their_waiting_batch_even_if_the_timer_is_late() {
+    let mut scene = Scene::with_topic(patient(30), &[0]);
+    scene.produce_named(1..=2);
+    let window = scene.requests();
+    send_together(&mut scene, &[(3, None), (4, Some(30)), (5, Some(20)), (6, Some(31))]);
+    scene.sleep(19);
+    assert_eq!(scene.reports(), []);
+    scene.sleep(1);
+    assert_eq!(scene.reports(), [Report::failed(UNSENT, 5)]);
+
+    scene.later(10);
+    scene.ack(&window[0], 1);
+    assert_eq!(scene.reports(), [delivered(1, &[1]), Report::failed(UNSENT, 4)]);
+    assert_eq!(scene.requests()[0].values(), ["r3", "r6"]);
+    scene.sleep(1);
+    assert_eq!(scene.reports(), [Report::failed(UNKNOWN, 6)]);
+}
+
+#[test]
+fn batch_with_a_lost_answer_keeps_its_expired_record_and_the_others_get_their_offsets() {
+    let mut scene = Scene::with_topic(patient(30), &[0]);
+    send_together(&mut scene, &[(1, None), (2, Some(20)), (3, None), (4, None)]);
+    assert_eq!(scene.requests().len(), 1);
+    scene.sleep(20);
+    assert_eq!(scene.reports(), [Report::failed(UNKNOWN, 2)]);
+
+    scene.cut();
+    let again = scene.resent().remove(0);
+    assert_eq!(again.values(), ["r1", "r2", "r3", "r4"]);
+    scene.ack(&again, 10);
+    assert_eq!(scene.reports(), [delivered(10, &[1]), delivered(12, &[3, 4])]);
+    assert_eq!(scene.engine.memory_used(), 0);
+}
+
+#[test]
+fn record_that_expires_in_the_buffer_of_the_driver_is_withdrawn_by_closing_the_link() {
+    let mut scene = Scene::with_topic(patient(30), &[0]);
+    scene.is_send_blocked = true;
+    send_together(&mut scene, &[(1, Some(20)), (2, None)]);
+    assert_eq!(scene.requests().len(), 1);
+    scene.sleep(20);
+    let reports = scene.reports();
+    assert!(
+        matches!(&reports[..], [Report::Failed { error, tokens }] if error.is_definite() && *tokens == [1])
+    );
+    assert_eq!(scene.open_links(), []);
+
+    scene.is_send_blocked = false;
+    scene.sleep(20);
+    assert_eq!(scene.resent()[0].values(), ["r2"]);
+}
+
+#[test]
+fn record_with_a_deadline_behind_a_full_socket_expires_without_closing_the_link() {
+    let mut scene = Scene::with_topic(patient(30), &[0]);
+    scene.is_send_blocked = true;
+    scene.produce("bulk", 1);
+    send_together(&mut scene, &[(2, Some(20))]);
+    scene.sleep(20);
+    assert_eq!(scene.reports(), [Report::failed(UNSENT, 2)]);
+    assert_eq!((scene.requests().len(), scene.open_links().len()), (1, 1));
+}
+
+#[test]
+fn chosen_deadline_ends_the_linger_and_outlasts_the_delivery_timeout() {
+    let mut config = patient(1);
+    config.producer.linger_nanos = 100_000_000;
+    let mut scene = Scene::with_topic(config, &[0]);
+    send_together(&mut scene, &[(1, Some(5_000)), (2, Some(50))]);
+    let request = scene.requests().remove(0);
+    scene.sleep(4_000);
+    scene.ack(&request, 1);
+    assert_eq!(scene.reports(), [Report::failed(UNKNOWN, 2), delivered(1, &[1])]);
+}
+
+#[test]
+fn record_without_metadata_expires_behind_a_more_patient_one() {
+    let mut scene = Scene::new(patient(30));
+    send_together(&mut scene, &[(1, None), (2, Some(20))]);
+    let describe = scene.handshake().remove(0);
+    scene.sleep(20);
+    assert_eq!(scene.reports(), [Report::failed(UNSENT, 2)]);
+    scene.answer(&describe, &TopicDescribeReply { topic: topic("t", &[0]) });
+    assert_eq!(scene.requests()[0].values(), ["r1"]);
 }

@@ -65,6 +65,11 @@ impl<D: Driver> Parts<D> {
         record: &Record<'_>,
         bytes_max: usize,
     ) -> Result<(), Error> {
+        if record.deadline.is_some() {
+            return Err(Error::InvalidRecord(
+                "a record in a transaction has no deadline of its own",
+            ));
+        }
         let mut delays = Delays::default();
         delays.add(record.headers.iter().copied());
         if delays.has_invalid {

@@ -1,0 +1,73 @@
+//! Fails each record at its deadline. An expired record that is still unsent is never sent.
+//!
+//! | The record's batch | The error is | The other records of the batch |
+//! | --- | --- | --- |
+//! | waits, or was refused for certain | definite | are copied into a new batch just before they are sent |
+//! | lies at least partly in the driver's buffer | definite, since the engine closes that link first | the same |
+//! | has left without an answer | indefinite | stay in the batch, since a broker recognizes only the same bytes |
+
+use super::batch::{Batch, BatchState};
+use super::deadlines::Due;
+use super::produce::Producer;
+use crate::Error;
+use crate::engine::Effects;
+use crate::engine::cluster::context::Context;
+
+impl<T> Producer<T> {
+    /// Returns the connection whose driver would still send an expired record of this batch for the first time.
+    pub(crate) fn connection_with_unsent(&self, cx: &Context, at: usize, id: u64) -> Option<usize> {
+        let queue = &self.queues[at];
+        let batch = queue.get(id)?;
+        let link = cx.connections[queue.connection].link.as_ref()?;
+
+        let is_unsent = matches!(batch.state, BatchState::Sent { end } if end > link.sent);
+        (is_unsent && !batch.outcome_unknown).then_some(queue.connection)
+    }
+
+    /// Fails the records of a batch whose deadline has come. There must be at least one.
+    pub(crate) fn expire_records(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        id: u64,
+        effects: &mut Effects<T>,
+    ) {
+        let error = self.queues[at].get(id).and_then(|batch| self.deadline_error(cx, at, batch));
+        let Some(error) = error else { return };
+        let Some(batch) = self.queues[at].get_mut(id) else { return };
+        let flush = batch.kind.flush;
+
+        if batch.deadline > cx.now {
+            // Other records still have time. The body is rebuilt only once, however often that happens.
+            let mut expired = self.pool.tokens();
+            batch.record_deadlines.expire(cx.now, &mut batch.tokens, &mut expired);
+            self.deadlines.add(batch.next_deadline(), Due::Batch { batch: id, partition: at });
+            self.fail(cx, at, expired, flush, error, effects);
+        } else if matches!(batch.state, BatchState::Sent { .. }) {
+            // The batch stays in the window until its answer arrives or the connection is lost.
+            batch.state = BatchState::Expired;
+            let tokens = std::mem::take(&mut batch.tokens);
+            self.fail(cx, at, tokens, flush, error, effects);
+        } else if let Some(batch) = self.queues[at].remove(id) {
+            self.conclude(cx, at, batch, Err(error), effects);
+        }
+        self.reschedule_queue(cx, at);
+    }
+
+    /// The error for an expired record of this batch. None if all its records have theirs.
+    fn deadline_error(&self, cx: &Context, at: usize, batch: &Batch<T>) -> Option<Error> {
+        // No leader: the error is a passed deadline, not an unreachable broker.
+        let has_leader = cx.topics.partitions[at].leader().is_some();
+        let is_connected = !has_leader || cx.connections[self.queues[at].connection].is_open();
+
+        Some(match (&batch.state, &batch.refusal) {
+            (BatchState::Expired, _) => return None,
+            (BatchState::Sent { .. }, _) => Error::DeadlineExceeded { sent: true },
+            _ if batch.outcome_unknown => Error::DeadlineExceeded { sent: true },
+            (BatchState::Refused { error, .. }, _) => error.clone(),
+            (_, Some(refusal)) if !matches!(refusal, Error::Unreachable(_)) => refusal.clone(),
+            _ if is_connected => Error::DeadlineExceeded { sent: false },
+            _ => cx.unreachable(),
+        })
+    }
+}

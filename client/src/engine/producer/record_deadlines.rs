@@ -1,0 +1,93 @@
+//! [`RecordDeadlines`]: the deadline of each record in one batch.
+
+use crate::engine::step::time::Monotonic;
+
+/// The times of one record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    pub accepted_at: Monotonic,
+    pub deadline: Monotonic,
+    /// The sender has chosen the deadline. Otherwise it is the end of the delivery timeout, which need not be exact.
+    pub has_own_deadline: bool,
+}
+
+/// Has one entry for each token of its batch, in the same order. Stays empty until the batch gets a record with a chosen
+/// deadline, so other batches pay nothing for a record.
+#[derive(Debug, Default)]
+pub(crate) struct RecordDeadlines {
+    entries: Vec<Entry>,
+    earliest: Option<Monotonic>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    deadline: Monotonic,
+    /// Index of the record in the bytes of its batch.
+    position: u32,
+}
+
+impl RecordDeadlines {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(crate) fn push(&mut self, position: u32, deadline: Monotonic) {
+        self.entries.push(Entry { deadline, position });
+        self.earliest = Some(self.earliest.map_or(deadline, |earliest| earliest.min(deadline)));
+    }
+
+    pub(crate) fn earliest(&self) -> Option<Monotonic> {
+        self.earliest
+    }
+
+    pub(crate) fn latest(&self) -> Option<Monotonic> {
+        self.entries.iter().map(|entry| entry.deadline).max()
+    }
+
+    /// Whether the record at this position still waits for its result.
+    pub(crate) fn contains(&self, position: u32) -> bool {
+        self.entries.binary_search_by_key(&position, |entry| entry.position).is_ok()
+    }
+
+    /// The first position and the length of each run of adjacent records.
+    pub(crate) fn runs(&self) -> impl Iterator<Item = (u32, usize)> {
+        let runs = self.entries.chunk_by(|one, next| one.position + 1 == next.position);
+        runs.filter_map(|run| Some((run.first()?.position, run.len())))
+    }
+
+    /// Removes the records whose deadline has come, and moves their tokens to `expired`.
+    pub(crate) fn expire<T>(&mut self, now: Monotonic, tokens: &mut Vec<T>, expired: &mut Vec<T>) {
+        let mut entries = self.entries.iter();
+        expired.extend(
+            tokens.extract_if(.., |_| entries.next().is_some_and(|entry| entry.deadline <= now)),
+        );
+
+        self.entries.retain(|entry| entry.deadline > now);
+        self.find_earliest();
+    }
+
+    /// Keeps the records whose position passes the test.
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(u32) -> bool) {
+        self.entries.retain(|entry| is_kept(entry.position));
+        self.find_earliest();
+    }
+
+    /// Takes the entries from this index on, for a new batch that has only their records.
+    pub(crate) fn split_off(&mut self, index: usize) -> Self {
+        let mut rest = Self::default();
+        for (position, entry) in (0..).zip(self.entries.drain(index.min(self.entries.len())..)) {
+            rest.push(position, entry.deadline);
+        }
+        self.find_earliest();
+        rest
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.entries.clear();
+        self.earliest = None;
+    }
+
+    fn find_earliest(&mut self) {
+        self.earliest = self.entries.iter().map(|entry| entry.deadline).min();
+    }
+}
