@@ -46,12 +46,12 @@ use super::mark::ThreadMark;
 use super::notifications::{Notifications, PendingNotifications, Ticket};
 use super::poller::Poller;
 use super::signal::Signal;
-use super::socket::{Failure, ReadHalf, Sockets};
 use super::standby::Standby;
-use super::tls::Connector;
 use crate::Error;
 use crate::clock::Clock;
 use crate::engine::{Accepted, Effect, Effects, Engine, Event, LinkId, Monotonic, Now};
+use crate::net::socket::{Failure, ReadHalf, Sockets};
+use crate::net::tls::Connector;
 
 /// A timer that is no longer needed is moved if it would fire within this time, and otherwise stays. This is less than the 1 ms
 /// for which a batch gathers, so the timer of one batch also serves the next few, which saves their system calls.

@@ -20,7 +20,6 @@ mod io;
 mod lookup;
 mod mark;
 mod notifications;
-mod outbox;
 mod poller;
 mod producer;
 mod queue_admin;
@@ -28,11 +27,8 @@ mod read_to_end;
 mod redrive;
 mod runner;
 mod signal;
-mod socket;
 mod standby;
 mod stream;
-#[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
-mod tls;
 pub(crate) mod transaction;
 mod worker;
 
@@ -66,6 +62,7 @@ pub use stream::Batches;
 pub use worker::{Job, QueueWorker};
 
 use crate::engine::{Config, ConsumerConfig, Counters, Engine, ObjectiveReport};
+use crate::net::tls;
 use crate::{Compression, Durability, Error, Partitioner, Profile, Session};
 
 /// A client of a cluster. Cheap to clone. When the last clone, producer, consumer or admin is dropped, it waits up to 3

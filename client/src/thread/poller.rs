@@ -12,10 +12,10 @@ use mio::net::TcpStream;
 use mio::{Events, Poll, Registry, Waker};
 
 use super::core::{Shared, Step};
-use super::socket::SHORT_IO_REARMS;
 use super::standby::Standby;
-use super::tls::Cipher;
 use crate::engine::LinkId;
+use crate::net::socket::SHORT_IO_REARMS;
+use crate::net::tls::Cipher;
 
 /// Token of the waker. Links are numbered from 1.
 const WAKER: mio::Token = mio::Token(0);

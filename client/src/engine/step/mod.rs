@@ -6,5 +6,6 @@ pub(crate) mod counters;
 pub(crate) mod credentials;
 pub mod event;
 pub(crate) mod ids;
+pub(crate) mod latencies;
 pub(crate) mod objective_report;
 pub mod time;

@@ -10,15 +10,14 @@
 //! It is **met** again after three intervals in a row within it. The user is notified of both changes.
 
 mod budget;
-mod latencies;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
 use budget::ErrorBudget;
-use latencies::Latencies;
 
+use crate::engine::step::latencies::Latencies;
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{ObjectiveReport, ObjectiveState};
 

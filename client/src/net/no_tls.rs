@@ -5,33 +5,33 @@ use std::io::{self, ErrorKind, IoSlice};
 use crate::Tls;
 
 #[derive(Debug)]
-pub(super) enum Connector {}
+pub(crate) enum Connector {}
 
 #[derive(Debug)]
-pub(super) enum Cipher {}
+pub(crate) enum Cipher {}
 
 impl Connector {
-    pub(super) fn new(_: &Tls) -> io::Result<Self> {
+    pub(crate) fn new(_: &Tls) -> io::Result<Self> {
         let problem = "the profile needs TLS: build the crate `corelog` with its feature `tls`";
         Err(io::Error::new(ErrorKind::Unsupported, problem))
     }
 
-    pub(super) fn begin(&self) -> io::Result<Cipher> {
+    pub(crate) fn begin(&self) -> io::Result<Cipher> {
         match *self {}
     }
 }
 
 impl Cipher {
-    pub(super) fn is_established(&self) -> bool {
+    pub(crate) fn is_established(&self) -> bool {
         match *self {}
     }
 
-    pub(super) fn encrypt(&self, _: &[IoSlice<'_>], _: &mut Vec<u8>) -> io::Result<usize> {
+    pub(crate) fn encrypt(&self, _: &[IoSlice<'_>], _: &mut Vec<u8>) -> io::Result<usize> {
         match *self {}
     }
 
     #[allow(clippy::ptr_arg, reason = "the signature is that of `tls.rs`")]
-    pub(super) fn decrypt(&self, _: &[u8], _: &mut Vec<u8>) -> Result<(), String> {
+    pub(crate) fn decrypt(&self, _: &[u8], _: &mut Vec<u8>) -> Result<(), String> {
         match *self {}
     }
 }

@@ -21,18 +21,18 @@ const ALPN_CLUSTER_KEY: &[u8] = b"corelog-key";
 
 /// The TLS settings of a client.
 #[derive(Debug)]
-pub(super) struct Connector {
+pub(crate) struct Connector {
     config: Arc<ClientConfig>,
     server_name: ServerName<'static>,
 }
 
 /// The TLS state of one connection.
 #[derive(Debug)]
-pub(super) struct Cipher(Mutex<ClientConnection>);
+pub(crate) struct Cipher(Mutex<ClientConnection>);
 
 impl Connector {
     /// Fails with `InvalidData` if a certificate, the key or the name is invalid.
-    pub(super) fn new(tls: &Tls) -> io::Result<Self> {
+    pub(crate) fn new(tls: &Tls) -> io::Result<Self> {
         let server_name = ServerName::try_from(tls.server_name.clone())
             .map_err(|_| invalid("`server_name` is neither a host name nor an IP address"))?;
         let mut roots = RootCertStore::empty();
@@ -70,7 +70,7 @@ impl Connector {
     }
 
     /// Begins a handshake.
-    pub(super) fn begin(&self) -> io::Result<Cipher> {
+    pub(crate) fn begin(&self) -> io::Result<Cipher> {
         let connection = ClientConnection::new(Arc::clone(&self.config), self.server_name.clone());
         Ok(Cipher(Mutex::new(connection.map_err(io::Error::other)?)))
     }
@@ -82,12 +82,12 @@ impl Cipher {
     }
 
     /// Whether the handshake is complete, so that the broker has been verified.
-    pub(super) fn is_established(&self) -> bool {
+    pub(crate) fn is_established(&self) -> bool {
         !self.lock().is_handshaking()
     }
 
     /// Appends the messages that TLS itself has to send, and then the encrypted `plaintext`, to `ciphertext`.
-    pub(super) fn encrypt(
+    pub(crate) fn encrypt(
         &self,
         plaintext: &[IoSlice<'_>],
         ciphertext: &mut Vec<u8>,
@@ -102,7 +102,7 @@ impl Cipher {
 
     /// Appends the content of all complete records to `plaintext`, also if a later record is invalid. No plaintext stays
     /// behind, since it would cause no event of the socket. The error is a cause for people.
-    pub(super) fn decrypt(
+    pub(crate) fn decrypt(
         &self,
         mut ciphertext: &[u8],
         plaintext: &mut Vec<u8>,

@@ -4,7 +4,7 @@ const BUCKETS_PER_OCTAVE: u64 = 16;
 const BUCKETS: usize = 61 * BUCKETS_PER_OCTAVE as usize;
 
 #[derive(Clone, Debug)]
-pub(super) struct Latencies {
+pub(crate) struct Latencies {
     buckets: Vec<u64>,
     count: u64,
 }
@@ -17,19 +17,19 @@ impl Default for Latencies {
 
 impl Latencies {
     /// Adds `nanos`, `count` times.
-    pub(super) fn add(&mut self, nanos: u64, count: u64) {
+    pub(crate) fn add(&mut self, nanos: u64, count: u64) {
         if let Some(bucket) = self.buckets.get_mut(bucket_of(nanos)) {
             *bucket += count;
             self.count += count;
         }
     }
 
-    pub(super) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
     /// The 99th percentile, ns. None if the histogram is empty.
-    pub(super) fn p99(&self) -> Option<u64> {
+    pub(crate) fn p99(&self) -> Option<u64> {
         // One value in 100 may be higher.
         let above_max = self.count / 100;
         let mut above = 0;
@@ -42,7 +42,7 @@ impl Latencies {
         None
     }
 
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.buckets.fill(0);
         self.count = 0;
     }

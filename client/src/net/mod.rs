@@ -1,4 +1,9 @@
-//! Socket options and name lookups.
+//! Sockets, TLS and name lookups, for the drivers of the engine. No thread is started here.
+
+mod outbox;
+pub(crate) mod socket;
+#[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
+pub(crate) mod tls;
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;

@@ -25,11 +25,11 @@ const SEND_FLAGS: libc::c_int = 0;
 
 /// Whether the socket reports its readiness again after a short read or write, as with epoll and kqueue.
 /// On Windows, mio watches a socket again only after a call has failed with `WouldBlock`.
-pub(super) const SHORT_IO_REARMS: bool = cfg!(unix);
+pub(crate) const SHORT_IO_REARMS: bool = cfg!(unix);
 
 /// The sockets of all links.
 #[derive(Debug)]
-pub(super) struct Sockets {
+pub(crate) struct Sockets {
     list: Vec<Socket>,
     registry: Arc<Registry>,
     /// None: the client does not use TLS.
@@ -40,27 +40,27 @@ pub(super) struct Sockets {
 
 /// How a link has ended. The texts are causes for people.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     Closed,
     NeverEstablished(String),
     Tls(String),
 }
 
 impl Sockets {
-    pub(super) fn new(registry: Arc<Registry>, connector: Option<Connector>) -> Self {
+    pub(crate) fn new(registry: Arc<Registry>, connector: Option<Connector>) -> Self {
         Self { list: Vec::new(), registry, connector, failed: Vec::new() }
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Socket> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Socket> {
         self.list.iter_mut()
     }
 
-    pub(super) fn get(&mut self, link: LinkId) -> Option<&mut Socket> {
+    pub(crate) fn get(&mut self, link: LinkId) -> Option<&mut Socket> {
         self.iter_mut().find(|socket| socket.link == link)
     }
 
     /// Begins to connect. A failure is recorded like that of an established link.
-    pub(super) fn connect(&mut self, link: LinkId, address: SocketAddr) {
+    pub(crate) fn connect(&mut self, link: LinkId, address: SocketAddr) {
         if let Err(error) = self.try_connect(link, address) {
             tracing::debug!(%error, %address, "cannot connect");
             self.fail_connect(link, &error);
@@ -76,12 +76,12 @@ impl Sockets {
         Ok(())
     }
 
-    pub(super) fn close(&mut self, link: LinkId) {
+    pub(crate) fn close(&mut self, link: LinkId) {
         self.list.retain(|socket| socket.link != link);
     }
 
     /// Records that a link has ended.
-    pub(super) fn fail(&mut self, link: LinkId) {
+    pub(crate) fn fail(&mut self, link: LinkId) {
         let failure = match self.get(link).map(|socket| socket.state) {
             Some(State::Handshaking) => Failure::NeverEstablished(CLOSED_IN_HANDSHAKE.into()),
             _ => Failure::Closed,
@@ -89,16 +89,16 @@ impl Sockets {
         self.failed.push((link, failure));
     }
 
-    pub(super) fn fail_connect(&mut self, link: LinkId, error: &io::Error) {
+    pub(crate) fn fail_connect(&mut self, link: LinkId, error: &io::Error) {
         self.failed.push((link, Failure::NeverEstablished(error.to_string())));
     }
 
-    pub(super) fn fail_tls(&mut self, link: LinkId, cause: String) {
+    pub(crate) fn fail_tls(&mut self, link: LinkId, cause: String) {
         self.failed.push((link, Failure::Tls(cause)));
     }
 
     /// Closes the failed links, and returns them.
-    pub(super) fn take_failed(&mut self) -> Vec<(LinkId, Failure)> {
+    pub(crate) fn take_failed(&mut self) -> Vec<(LinkId, Failure)> {
         let failed = std::mem::take(&mut self.failed);
         failed.iter().for_each(|&(link, _)| self.close(link));
         failed
@@ -106,7 +106,7 @@ impl Sockets {
 }
 
 #[derive(Debug)]
-pub(super) struct Socket {
+pub(crate) struct Socket {
     pub link: LinkId,
     /// Shared with the reading thread, which does not hold the lock.
     stream: Arc<TcpStream>,
@@ -128,7 +128,7 @@ enum State {
 }
 
 /// The parts of a socket that the reading thread uses without the lock.
-pub(super) struct ReadHalf {
+pub(crate) struct ReadHalf {
     pub stream: Arc<TcpStream>,
     pub cipher: Option<Arc<Cipher>>,
     /// The socket is still connecting, or had no room for the last write.
@@ -147,7 +147,7 @@ impl Socket {
         }
     }
 
-    pub(super) fn read_half(&self) -> ReadHalf {
+    pub(crate) fn read_half(&self) -> ReadHalf {
         ReadHalf {
             stream: Arc::clone(&self.stream),
             cipher: self.ciphertext.as_ref().map(|ciphertext| Arc::clone(ciphertext.cipher())),
@@ -156,7 +156,7 @@ impl Socket {
     }
 
     /// Lets writes go on, or completes the TCP connection. Returns whether that has established the link.
-    pub(super) fn on_writable(&mut self) -> io::Result<bool> {
+    pub(crate) fn on_writable(&mut self) -> io::Result<bool> {
         self.is_blocked = false;
         if self.state != State::Connecting {
             return Ok(false);
@@ -174,7 +174,7 @@ impl Socket {
 
     /// Queues the next messages of the TLS handshake, if there is one. Returns whether the link is established by now,
     /// and was not before.
-    pub(super) fn continue_handshake(&mut self) -> io::Result<bool> {
+    pub(crate) fn continue_handshake(&mut self) -> io::Result<bool> {
         if self.state != State::Handshaking {
             return Ok(false);
         }
@@ -188,23 +188,23 @@ impl Socket {
         Ok(true)
     }
 
-    pub(super) fn is_established(&self) -> bool {
+    pub(crate) fn is_established(&self) -> bool {
         self.state == State::Established
     }
 
-    pub(super) fn push(&mut self, bytes: Outgoing) {
+    pub(crate) fn push(&mut self, bytes: Outgoing) {
         self.plaintext.push(bytes);
     }
 
     /// Whether a write makes sense now.
-    pub(super) fn may_write(&self) -> bool {
+    pub(crate) fn may_write(&self) -> bool {
         let has_plaintext = self.is_established() && !self.plaintext.is_empty();
         let has_ciphertext = self.ciphertext.as_ref().is_some_and(|it| !it.unwritten().is_empty());
         !self.is_blocked && (has_plaintext || has_ciphertext)
     }
 
     /// Writes as much as the socket takes in one call. Returns the engine's bytes that the broker can read as a result.
-    pub(super) fn write(&mut self) -> io::Result<usize> {
+    pub(crate) fn write(&mut self) -> io::Result<usize> {
         let Some(ciphertext) = &mut self.ciphertext else {
             let mut slices = [IoSlice::new(&[]); PIECES_MAX];
             let slices = self.plaintext.peek(&mut slices, usize::MAX);
