@@ -50,8 +50,9 @@ pub use corelog_protocol::produce::StageTimes;
 pub use corelog_protocol::secret::{ExposeSecret, SecretString};
 pub use corelog_protocol::{Durability, ErrorCode, message};
 pub use engine::{
-    BatchRecords, ConsumedRecord, ConsumerConfig, FetchedBatch, FetchedRecord, Isolation,
-    ObjectiveReport, ObjectiveState, OutOfRange, Position, Session,
+    BatchRecords, Connection, ConnectionState, ConsumedRecord, ConsumerConfig, Counters,
+    FetchedBatch, FetchedRecord, Isolation, Latencies, Metrics, ObjectiveReport, ObjectiveState,
+    OutOfRange, PartitionOffsets, Position, Session,
 };
 pub use error::{Error, Refusal};
 pub use leader::Leader;

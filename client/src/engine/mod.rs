@@ -55,6 +55,7 @@ mod step;
 pub mod transaction;
 mod worker;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::context::Context;
@@ -75,6 +76,8 @@ pub use step::counters::Counters;
 pub use step::credentials::{Credentials, Session, TokenSource};
 pub use step::event::{Accepted, Delivered, Effect, Effects, Event, Failed, Outgoing};
 pub use step::ids::{AssignmentId, ConsumerId, FlushId, LinkId, RequestId};
+pub use step::latencies::Latencies;
+pub use step::metrics::{Connection, ConnectionState, Metrics};
 pub use step::objective_report::{ObjectiveReport, ObjectiveState};
 pub use step::time::{Monotonic, Now, Wall};
 pub use step::{config, event, time};
@@ -379,6 +382,46 @@ impl<T> Engine<T> {
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.context.counters
+    }
+
+    /// The counters, the depth of the producer's queue, and its latencies.
+    #[must_use]
+    pub fn metrics(&self) -> Metrics {
+        Metrics {
+            counters: *self.counters(),
+            records_queued: self.records_in_flight(),
+            bytes_queued: self.memory_used(),
+            latency: self.producer.latencies.clone(),
+        }
+    }
+
+    /// The state of each connection that was ever needed.
+    #[must_use]
+    pub fn connections(&self) -> Vec<Connection> {
+        (0..self.context.connections.len())
+            .map(|index| self.context.describe_connection(index))
+            .collect()
+    }
+
+    /// The offsets that a consumer has still to return, by partition. `current`: the batch that the driver is returning.
+    #[must_use]
+    pub fn lag(
+        &self,
+        consumer: ConsumerId,
+        current: Option<&BatchRecords>,
+    ) -> BTreeMap<TopicPartition, u64> {
+        let current = current.or_else(|| self.members.get(&consumer)?.current());
+        let lag_of = |id| {
+            let assignment = self.consumers.assignments.get(&id)?;
+            let current = current.filter(|records| records.batch().assignment == id);
+            let position = current.map(BatchRecords::offset).or(self.consumers.position(id))?;
+            let name = TopicPartition {
+                topic: Arc::clone(&assignment.name),
+                partition: assignment.partition,
+            };
+            Some((name, assignment.known_end?.0.saturating_sub(position.0)))
+        };
+        self.consumers.assignments_of(consumer).into_iter().filter_map(lag_of).collect()
     }
 
     /// Measured latency of sends, and whether it meets the objective. `None`: the producer has no latency objective.

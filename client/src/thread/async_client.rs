@@ -9,7 +9,7 @@ use super::signal::Signal;
 use super::{
     AsyncAdmin, Builder, Client, Consumer, Deliveries, Delivery, GroupConsumer, Inner, Producer,
 };
-use crate::engine::{ConsumerConfig, Counters, GroupConfig};
+use crate::engine::{Connection, ConsumerConfig, Counters, GroupConfig, Metrics};
 use crate::queue::{QueueConfig, QueueWorker};
 use crate::{Error, Record};
 
@@ -103,6 +103,18 @@ impl AsyncClient {
     #[must_use]
     pub fn consumer_with(&self, config: ConsumerConfig) -> Consumer {
         self.client.consumer_with(config)
+    }
+
+    /// The counters, the depth of the producer's queue, and a histogram of its latency.
+    #[must_use]
+    pub fn metrics(&self) -> Metrics {
+        self.client.metrics()
+    }
+
+    /// The state of each connection, for a health check. Empty before the first request.
+    #[must_use]
+    pub fn connections(&self) -> Vec<Connection> {
+        self.client.connections()
     }
 
     /// Counters since the client was created.

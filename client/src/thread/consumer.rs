@@ -13,7 +13,7 @@ use super::signal::Signal;
 use super::stream::Batches;
 use crate::engine::{
     AssignmentId, BatchRecords, ConsumedRecord, ConsumerConfig, ConsumerId, Fetched, FetchedBatch,
-    Position,
+    Position, TopicPartition,
 };
 use crate::{Error, Offset};
 
@@ -169,6 +169,13 @@ impl Consumer {
             }
             _ => self.inner.shared.lock().engine.position(assignment),
         }
+    }
+
+    /// The number of offsets between the position and the end of each partition, as of its latest fetch. Asks no broker.
+    /// A partition is missing until its first fetch is answered.
+    #[must_use]
+    pub fn lag(&self) -> BTreeMap<TopicPartition, u64> {
+        self.inner.shared.lock().engine.lag(self.id, self.current.as_ref())
     }
 
     fn assignment(&self, topic: &str, partition: u32) -> Option<AssignmentId> {

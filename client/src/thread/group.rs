@@ -1,5 +1,6 @@
 //! The member of a consumer group, for blocking code, iterators, futures and streams.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -196,6 +197,12 @@ impl Membership {
     #[must_use]
     pub fn assignment(&self) -> Vec<TopicPartition> {
         self.act(|member| member.assignment()).unwrap_or_default()
+    }
+
+    /// Like [`Consumer::lag`](crate::Consumer::lag), for the member's partitions.
+    #[must_use]
+    pub fn lag(&self) -> BTreeMap<TopicPartition, u64> {
+        self.inner.shared.lock().engine.lag(self.id, None)
     }
 
     /// The id under which the member appears in its group. It changes when the member joins again.

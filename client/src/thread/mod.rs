@@ -61,7 +61,9 @@ use signal::Signal;
 pub use stream::Batches;
 pub use worker::{Job, QueueWorker};
 
-use crate::engine::{Config, ConsumerConfig, Counters, Engine, ObjectiveReport};
+use crate::engine::{
+    Config, Connection, ConsumerConfig, Counters, Engine, Metrics, ObjectiveReport,
+};
 use crate::net::tls;
 use crate::{Compression, Durability, Error, Partitioner, Profile, Session};
 
@@ -173,6 +175,18 @@ impl Client {
     #[must_use]
     pub fn objective(&self) -> Option<ObjectiveReport> {
         self.inner.shared.lock().engine.objective()
+    }
+
+    /// The counters, the depth of the producer's queue, and a histogram of its latency.
+    #[must_use]
+    pub fn metrics(&self) -> Metrics {
+        self.inner.shared.lock().engine.metrics()
+    }
+
+    /// The state of each connection, for a health check. Empty before the first request.
+    #[must_use]
+    pub fn connections(&self) -> Vec<Connection> {
+        self.inner.shared.lock().engine.connections()
     }
 
     /// Counters since the client was created.

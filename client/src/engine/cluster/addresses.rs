@@ -8,7 +8,7 @@ use super::connections::ShardConnection;
 use super::context::Context;
 use crate::engine::connection::link::LinkState;
 use crate::engine::step::time::{MILLIS, Monotonic};
-use crate::engine::{Config, Effect, Effects};
+use crate::engine::{Config, Connection, ConnectionState, Effect, Effects};
 use crate::{FailedAttempt, Unreachable};
 
 /// Time between lookups of a name, ns: while addresses fail, and otherwise.
@@ -131,6 +131,11 @@ impl Context {
         for name in addresses.names.iter_mut().filter(|name| name.text == text) {
             name.is_resolving = false;
             if found.is_ok() || name.found.is_err() {
+                if let Err(cause) = &found
+                    && name.found != found
+                {
+                    tracing::warn!(name = text, cause, "cannot resolve the name of a broker");
+                }
                 name.found.clone_from(&found);
             }
         }
@@ -168,7 +173,9 @@ impl Context {
     /// A broker has answered a hello at this address.
     pub(crate) fn on_address_answered(&mut self, connection: usize, address: SocketAddr) {
         let Addresses { failed, answered, bootstrap, .. } = &mut self.addresses;
-        failed.remove(&address);
+        if failed.remove(&address).is_some() {
+            tracing::info!(%address, "the broker answers again");
+        }
         answered.retain(|it| bootstrap.contains(it) || self.cluster.advertiser_of(*it).is_some());
         answered.insert(address);
         let at = &mut self.connections[connection];
@@ -177,12 +184,33 @@ impl Context {
         }
     }
 
-    /// Remembers why an address has failed, for errors.
+    /// Remembers why an address has failed, for errors. Only the first failure of an outage is logged.
     pub(crate) fn note_failure(&mut self, address: SocketAddr, cause: &str) {
         let Addresses { failed, not_ready, bootstrap, .. } = &mut self.addresses;
         not_ready.remove(&address);
-        failed.insert(address, cause.to_owned());
+        let is_first = failed.insert(address, cause.to_owned()).is_none();
         failed.retain(|it, _| bootstrap.contains(it) || self.cluster.advertiser_of(*it).is_some());
+        if is_first && failed.contains_key(&address) {
+            tracing::warn!(%address, cause, "cannot reach a broker");
+        }
+    }
+
+    pub(crate) fn describe_connection(&self, connection: usize) -> Connection {
+        let at = &self.connections[connection];
+        let address = at.link.as_ref().map(|link| link.address).or(self.address_of(connection));
+        let failure = match address {
+            Some(address) => self.addresses.failed.get(&address),
+            None => self.addresses.names.iter().find_map(|name| name.found.as_ref().err()),
+        };
+
+        let state = match (&at.link, failure) {
+            (Some(link), _) if at.is_open() && link.liveness.is_silent() => ConnectionState::Silent,
+            _ if at.is_open() => ConnectionState::Open,
+            (None, _) if !at.wants_link() && at.rejection.is_none() => ConnectionState::Idle,
+            (_, Some(cause)) => ConnectionState::Failed(cause.clone()),
+            (_, None) => ConnectionState::Connecting,
+        };
+        Connection { address, shard: at.shard, state }
     }
 
     /// Remembers the cause if the link of a connection ends during its handshake.

@@ -72,6 +72,9 @@ impl Context {
     /// Notes whether a broker has refused a request for lack of a quorum.
     pub(crate) fn note_refusal(&mut self, refusal: &Refusal) {
         if refusal.code == ErrorCode::NoQuorum {
+            if !self.is_quorum_lost() {
+                tracing::warn!("a broker has no contact with a majority of its cluster");
+            }
             self.cluster.no_quorum_at = Some(self.now);
         }
     }

@@ -60,6 +60,8 @@ pub(crate) struct Assignment {
     pub stage: Stage,
     /// Next offset to fetch.
     pub next_offset: Offset,
+    /// The end of the partition in the latest answer to a fetch.
+    pub known_end: Option<Offset>,
     /// Whether a broker has confirmed that `next_offset` is a position of this partition. An offset given by the user
     /// may not exist.
     pub offset_confirmed: bool,
@@ -169,6 +171,7 @@ impl Assignment {
             generation: 0,
             fetch: FetchState::Idle,
             has_small_backlog: false,
+            known_end: None,
             connection: None,
             leader: LeaderState::default(),
             follower_fetch: FollowerFetch::default(),

@@ -426,6 +426,7 @@ impl Consumers {
             at.next_offset < isolation.end(fetched.stable_end, fetched.committed_end);
 
         if fetched.error.is_none() {
+            at.known_end = Some(isolation.end(fetched.stable_end, fetched.committed_end));
             at.leader.redirects.count = 0;
             // A follower with a shorter log cannot confirm the offset.
             at.offset_confirmed |= !is_follower || at.next_offset <= fetched.committed_end;

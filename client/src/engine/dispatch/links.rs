@@ -322,7 +322,7 @@ impl<T> Engine<T> {
             return self.close_link(connection, effects);
         }
         let (address, code, message) = (at.address, refusal.code, &refusal.message);
-        tracing::warn!(?address, %code, %message, "the broker rejected the connection");
+        tracing::debug!(?address, %code, %message, "the broker rejected the connection");
         let not_before = self.context.now.after(self.context.hint_nanos(&refusal));
         self.context.note_link_failure(connection, &refusal.message);
         if let Some(link) =

@@ -27,7 +27,7 @@ impl<T> Engine<T> {
             return self.context.fail_second(connection, cause, effects);
         }
         let address = link.address;
-        tracing::warn!(%address, cause, "abandoning the login");
+        tracing::debug!(%address, cause, "abandoning the login");
         self.context.note_link_failure(connection, cause);
         self.fail_connection(connection, Error::Login { address, cause: cause.into() }, effects);
     }
@@ -41,7 +41,7 @@ impl<T> Engine<T> {
         if let Some(connection) = cx.connections.find_link(id)
             && let Some(Link { address, state, .. }) = cx.connections[connection].link
         {
-            tracing::warn!(%address, cause, "TLS has failed");
+            tracing::debug!(%address, cause, "TLS has failed");
             cx.note_link_failure(connection, cause);
             if state != LinkState::Open && cx.addresses.have_all_always_failed() {
                 let error = Error::Tls { address, cause: cause.into() };

@@ -15,7 +15,7 @@ impl<T> Engine<T> {
             if let Some(link) = &mut self.context.connections[connection].link
                 && link.is_overdue(self.context.now)
             {
-                tracing::warn!("closing the connection: an answer is overdue");
+                tracing::debug!("closing the connection: an answer is overdue");
                 self.context.note_link_failure(connection, NO_ANSWER);
                 self.close_link(connection, effects);
             }

@@ -121,6 +121,10 @@ impl MemberState {
         }
     }
 
+    pub(crate) fn current(&self) -> Option<&BatchRecords> {
+        self.current.as_ref()
+    }
+
     pub(crate) fn has_left(&self) -> bool {
         self.session.life == Life::Left
     }

@@ -9,6 +9,7 @@ impl<T> Producer<T> {
     /// Records the latency of a delivered batch.
     pub(crate) fn note_latency(&mut self, cx: &Context, records: u64, accepted_at: Monotonic) {
         let age = cx.now.since(accepted_at);
+        self.latencies.add(age, records);
         if let Some(objective) = &mut self.objective {
             objective.on_delivered(records, age);
         }

@@ -24,7 +24,7 @@ use crate::engine::cluster::context::{Context, FRAME_BYTES_HARD, Retry};
 use crate::engine::connection::link::{UNANSWERED, UnansweredBatch};
 use crate::engine::connection::request_table::{ProduceRequest, Request};
 use crate::engine::step::time::{MILLIS, Monotonic, Wall, nanos};
-use crate::engine::{Effect, Effects, FlushId, Outgoing, ProducerConfig};
+use crate::engine::{Effect, Effects, FlushId, Latencies, Outgoing, ProducerConfig};
 use crate::{Durability, Error, Partitioner, Record, Refusal, partition_of_key};
 
 pub(crate) const INVALID_DELAY: &str =
@@ -52,6 +52,7 @@ pub(crate) struct Producer<T> {
     pub pool: BatchPool<T>,
     codec: Codec,
     pub objective: Option<Objective>,
+    pub latencies: Latencies,
 }
 
 /// The connections that may have something to send after a record was accepted.
@@ -86,6 +87,7 @@ impl<T> Producer<T> {
             pool: BatchPool::new(batch_bytes_max),
             codec: Codec::default(),
             objective: objective_nanos.map(Objective::new),
+            latencies: Latencies::default(),
         }
     }
 
@@ -152,7 +154,7 @@ impl<T> Producer<T> {
         let timing = Timing {
             accepted_at: cx.now,
             deadline: cx.now.after(timeout),
-            is_chosen: record.deadline.is_some(),
+            has_own_deadline: record.deadline.is_some(),
         };
         if cx.topics[topic].must_wait_for(record.partition) {
             let pending = Pending::new(record, new.timestamp, kind, token, timing, cost);
@@ -174,8 +176,9 @@ impl<T> Producer<T> {
             return Ok(Sendable::Anywhere);
         }
         // A new batch sets timers, and so may any record with a deadline or under an objective.
-        let keeps_timers =
-            appended == Appended::ToOpenBatch && !timing.is_chosen && self.objective.is_none();
+        let keeps_timers = appended == Appended::ToOpenBatch
+            && !timing.has_own_deadline
+            && self.objective.is_none();
         let queue = &self.queues[at];
         Ok(match keeps_timers && queue.is_waiting_for_answer(cx.now) {
             true => Sendable::Nothing,

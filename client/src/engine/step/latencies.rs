@@ -1,10 +1,13 @@
 //! Histogram of durations with 16 buckets per power of two. A percentile is at most 6 % too high.
 
+use std::time::Duration;
+
 const BUCKETS_PER_OCTAVE: u64 = 16;
 const BUCKETS: usize = 61 * BUCKETS_PER_OCTAVE as usize;
 
-#[derive(Clone, Debug)]
-pub(crate) struct Latencies {
+/// A histogram of latencies. Each value is rounded up, by at most 6 %.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Latencies {
     buckets: Vec<u64>,
     count: u64,
 }
@@ -24,8 +27,35 @@ impl Latencies {
         }
     }
 
-    pub(crate) fn count(&self) -> u64 {
+    /// Number of values.
+    #[must_use]
+    pub fn count(&self) -> u64 {
         self.count
+    }
+
+    /// The time that this share of the values does not exceed, such as 0.99. None if the histogram is empty.
+    #[must_use]
+    pub fn quantile(&self, share: f64) -> Option<Duration> {
+        let rank = (self.count as f64 * share.clamp(0.0, 1.0)).ceil() as u64;
+        let mut seen = 0;
+        self.buckets().find_map(|(top, count)| {
+            seen += count;
+            (seen >= rank).then_some(top)
+        })
+    }
+
+    /// The upper bound and the count of each bucket that has values, ascending. For export to a system for metrics.
+    pub fn buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
+        let used = self.buckets.iter().enumerate().filter(|(_, count)| **count > 0);
+        used.map(|(number, count)| (Duration::from_nanos(top_of(number)), *count))
+    }
+
+    /// The values that were added since an earlier copy of this histogram.
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Self {
+        let pairs = self.buckets.iter().zip(&earlier.buckets);
+        let buckets: Vec<_> = pairs.map(|(now, then)| now.saturating_sub(*then)).collect();
+        Self { count: buckets.iter().sum(), buckets }
     }
 
     /// The 99th percentile, ns. None if the histogram is empty.
@@ -45,6 +75,12 @@ impl Latencies {
     pub(crate) fn clear(&mut self) {
         self.buckets.fill(0);
         self.count = 0;
+    }
+}
+
+impl std::fmt::Debug for Latencies {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_map().entries(self.buckets()).finish()
     }
 }
 
@@ -80,6 +116,17 @@ mod tests {
             assert!(top - nanos <= nanos / 16, "{nanos}: {top}");
             assert!(bucket == 0 || top_of(bucket - 1) < nanos, "{nanos}");
         }
+    }
+
+    #[test]
+    fn quantiles_of_an_interval_leave_out_the_earlier_values() {
+        let mut all = Latencies::default();
+        all.add(5, 1_000);
+        let earlier = all.clone();
+        all.add(10, 3);
+        all.add(20, 1);
+        let quantiles = [0.0, 0.75, 0.76].map(|share| all.since(&earlier).quantile(share));
+        assert_eq!(quantiles, [10, 10, 20].map(|nanos| Some(Duration::from_nanos(nanos))));
     }
 
     #[test]

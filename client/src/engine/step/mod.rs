@@ -7,5 +7,6 @@ pub(crate) mod credentials;
 pub mod event;
 pub(crate) mod ids;
 pub(crate) mod latencies;
+pub(crate) mod metrics;
 pub(crate) mod objective_report;
 pub mod time;
