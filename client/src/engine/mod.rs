@@ -63,6 +63,7 @@ pub use consumer::accept::{FetchedBatch, FetchedRecord};
 pub use consumer::consumed::{BatchRecords, ConsumedRecord};
 pub use consumer::consumers::Fetched;
 use consumer::consumers::{Consumers, Taken};
+pub(crate) use consumer::unpacking::{Unpacked, Unpacking};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::random::Random;
 pub(crate) use group::{Claim, ClaimEnd};
@@ -308,6 +309,11 @@ impl<T> Engine<T> {
                 Taken::Damaged => self.pump_all(effects),
             }
         }
+    }
+
+    /// For a driver that decompresses the batches of this consumer or member itself.
+    pub(crate) fn unpacking(&mut self, consumer: ConsumerId) -> &mut Unpacking {
+        &mut self.consumers[consumer].unpacking
     }
 
     /// Takes back the unread rest of a batch, and hands it out again before later ones. Must be called before

@@ -11,6 +11,7 @@ use super::Inner;
 use super::core::Step;
 use super::signal::Signal;
 use super::stream::Batches;
+use super::unpacker::Unpacker;
 use crate::engine::{
     AssignmentId, BatchRecords, ConsumedRecord, ConsumerConfig, ConsumerId, Fetched, FetchedBatch,
     Position, TopicPartition,
@@ -45,6 +46,7 @@ pub struct Consumer {
     inner: Arc<Inner>,
     id: ConsumerId,
     signal: Arc<Signal<()>>,
+    unpacker: Unpacker,
     assignments: BTreeMap<(Box<str>, u32), AssignmentId>,
     /// Batch that is being returned record by record.
     current: Option<BatchRecords>,
@@ -83,8 +85,9 @@ impl Consumer {
         let mut core = inner.shared.lock();
         let id = core.engine.consumer(config);
         core.notifications.consumers.insert(id, Arc::clone(&signal));
+        let unpacker = Unpacker::new(&mut core, id);
         drop(core);
-        Self { inner, id, signal, assignments: BTreeMap::new(), current: None }
+        Self { inner, id, signal, unpacker, assignments: BTreeMap::new(), current: None }
     }
 
     fn step<R>(&self, act: impl FnOnce(&mut Step<'_>) -> R) -> R {
@@ -304,10 +307,15 @@ impl Consumer {
     }
 
     fn take(&self) -> Option<Result<FetchedBatch, ConsumeError>> {
-        let fetched = self.step(|Step { core, now, .. }| {
-            let core = &mut **core;
-            core.engine.take(*now, self.id, &mut core.effects)
-        })?;
+        let fetched = loop {
+            let taken = self.step(|Step { core, now, .. }| {
+                let core = &mut **core;
+                core.engine.take(*now, self.id, &mut core.effects)
+            });
+            if taken.is_some() || !self.unpacker.unpack_next(&self.inner.shared) {
+                break taken?;
+            }
+        };
         Some(match fetched {
             Fetched::Batch(batch) => Ok(batch),
             Fetched::Error { topic, partition, error, .. } => {

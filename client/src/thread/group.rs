@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use super::completion::Completion;
 use super::delivery::Token;
 use super::signal::Signal;
+use super::unpacker::Unpacker;
 use super::{Client, Inner};
 use crate::engine::{
     ConsumerId, GroupConfig, GroupError, GroupEvent, Member, Rebalance, RequestId, TopicPartition,
@@ -39,6 +40,7 @@ pub struct GroupConsumer {
     membership: Membership,
     group: Arc<str>,
     readable: Arc<Signal<()>>,
+    unpacker: Unpacker,
     listener: Box<Listener>,
     has_left: bool,
 }
@@ -67,12 +69,14 @@ impl Client {
         let core = &mut *step.core;
         let id = core.engine.join(step.now, config, &mut core.effects)?;
         core.notifications.consumers.insert(id, Arc::clone(&readable));
+        let unpacker = Unpacker::new(core, id);
         step.finish();
         let membership = Membership { inner: Arc::clone(&self.inner), id };
         Ok(GroupConsumer {
             membership,
             group,
             readable,
+            unpacker,
             listener: Box::new(|_, _| {}),
             has_left: false,
         })
@@ -163,6 +167,7 @@ impl GroupConsumer {
                 Some(Some(GroupEvent::Rebalance(change))) => {
                     (self.listener)(&self.membership, &change)
                 }
+                Some(None) if self.unpacker.unpack_next(&self.inner.shared) => {}
                 Some(None) => ready!(self.readable.poll(context)),
                 None => return Poll::Ready(Err(self.error(Error::Closed))),
             }

@@ -30,6 +30,7 @@ mod signal;
 mod standby;
 mod stream;
 pub(crate) mod transaction;
+mod unpacker;
 mod worker;
 
 use core::Shared;

@@ -109,6 +109,17 @@ impl FetchedBatch {
         self.range.len()
     }
 
+    pub(crate) fn is_packed(&self) -> bool {
+        self.is_packed
+    }
+
+    /// Whether both are the same part of one fetch. Markers may have extended one of them since the copy.
+    pub(crate) fn is_copy_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.buffer, &other.buffer)
+            && self.range == other.range
+            && self.end_offset == other.end_offset
+    }
+
     /// Decompresses the batch into a buffer of its own, if it is compressed.
     pub(crate) fn unpack(mut self, codec: &mut Codec) -> Result<Self, Error> {
         if self.is_packed {

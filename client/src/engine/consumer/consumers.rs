@@ -9,6 +9,7 @@ use corelog_protocol::compression::Codec;
 
 use super::accept::FetchedBatch;
 use super::assignment::{Assignment, Stage};
+use super::unpacking::Unpacking;
 use crate::Error;
 use crate::engine::cluster::connections::ShardConnection;
 use crate::engine::cluster::context::Context;
@@ -46,6 +47,7 @@ pub(crate) struct Consumer {
     pub paused: BTreeSet<AssignmentId>,
     /// Consecutive checks that found a partition unreachable.
     pub outage_checks: u64,
+    pub unpacking: Unpacking,
     /// The user has dropped the consumer. Its slot is reused once no fetch is in flight.
     is_ended: bool,
 }
@@ -62,6 +64,7 @@ impl Consumer {
             readable: VecDeque::new(),
             paused: BTreeSet::new(),
             outage_checks: 0,
+            unpacking: Unpacking::default(),
             is_ended: false,
         }
     }
@@ -169,6 +172,7 @@ impl Consumers {
     /// Ends a consumer without assignments.
     pub(crate) fn end(&mut self, consumer: ConsumerId) {
         self[consumer].is_ended = true;
+        self[consumer].unpacking = Unpacking::default();
         for readers in self.readers.values_mut() {
             readers.subscribers.retain(|it| it.consumer != consumer);
         }
@@ -209,12 +213,20 @@ impl Consumers {
                 continue;
             }
             if let Some(batch) = at.buffer.take() {
+                let Consumer { unpacking, readable, .. } = &mut self.list[consumer.0 as usize];
+                let Some(unpacked) = unpacking.plain(&batch, &mut self.codec) else {
+                    // The assignment keeps its turn, so that the next call finds the same batch.
+                    at.buffer.put_back(batch);
+                    at.buffer.is_listed = true;
+                    readable.push_front(id);
+                    return None;
+                };
+
                 if !at.buffer.is_empty() {
                     at.buffer.is_listed = true;
                     self[consumer].readable.push_back(id);
                 }
                 self[consumer].used -= batch.bytes();
-                let unpacked = batch.unpack(&mut self.codec);
                 if let Err(error) = &unpacked {
                     self.fail_damaged(id, error.clone(), effects);
                 }

@@ -11,4 +11,5 @@ pub(crate) mod fetch;
 pub(crate) mod follower_fetch;
 pub(crate) mod outage;
 pub(crate) mod subscription;
+pub(crate) mod unpacking;
 pub(crate) mod watch;
