@@ -1,17 +1,11 @@
 //! Sends 1,000 records in a second, and records the time until each acknowledgment.
-//!
-//! With `SPIN_CORE=1`, the client's IO thread spins on core 1 instead of sleeping. Choose a core that runs no shard.
 
 use std::time::{Duration, Instant};
 
 use corelog::{Builder, Record};
 
 pub fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut builder = Builder::from_env();
-    if let Ok(core) = std::env::var("SPIN_CORE") {
-        builder = builder.spin(Duration::from_millis(10)).io_core(core.parse()?);
-    }
-    let client = builder.connect()?;
+    let client = Builder::from_env().connect()?;
     client.admin().create_topic_if_missing("pings", 1)?;
     // Latency counts from the time at which a record was due, so a stalled sender hides nothing.
     let start = Instant::now();

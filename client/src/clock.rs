@@ -15,8 +15,12 @@ impl Clock {
         Self { started: Instant::now(), wall: WallCache::default() }
     }
 
+    pub fn monotonic(&self) -> Monotonic {
+        Monotonic(self.started.elapsed().as_nanos() as u64)
+    }
+
     pub fn now(&mut self) -> Now {
-        let monotonic = Monotonic(self.started.elapsed().as_nanos() as u64);
+        let monotonic = self.monotonic();
         self.wall
             .now(monotonic, || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
     }

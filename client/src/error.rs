@@ -1,5 +1,6 @@
 //! Errors of the client, and the conclusions that a caller may draw from them.
 
+use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -222,6 +223,16 @@ impl Error {
         let passing = [ErrorCode::Malformed, ErrorCode::BrokerRemoved];
         let will_pass = matches!(self, Self::Refused(refusal) if passing.contains(&refusal.code));
         self.may_retry() || !self.is_definite() || will_pass
+    }
+}
+
+/// Reports records that may be lost, when no call is left that could return an error. Writes to stderr if the
+/// application logs no errors.
+pub(crate) fn report_at_drop(loss: impl std::fmt::Display) {
+    if tracing::enabled!(tracing::Level::ERROR) {
+        tracing::error!(%loss, "a client was dropped without `close`");
+    } else {
+        _ = writeln!(std::io::stderr(), "corelog: a client was dropped without `close`: {loss}");
     }
 }
 

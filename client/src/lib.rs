@@ -9,7 +9,7 @@
 //! believed. It is a plain state machine without sockets or clock. The driver in `thread/` gives it both. A thread that
 //! sends a record steps the engine and writes to the socket itself. An IO thread reads, keeps the timers and completes
 //! deliveries. On Linux, a thread that blocks for an answer reads in its place meanwhile, which saves a wake-up. Delivery
-//! callbacks, `Builder::spin` and `Builder::io_core` keep all reads on the IO thread.
+//! callbacks keep all reads on the IO thread. A [`PolledProducer`] drives the same engine without any thread.
 //!
 //! Before the first record of a topic is sent, the client asks shard 0 of a broker where the topic's partitions are.
 //! From then on each record goes over the connection to the shard that leads its partition. There is one connection per
@@ -28,6 +28,7 @@ pub mod group;
 mod leader;
 mod net;
 mod partition;
+mod polled;
 mod profile;
 pub mod queue;
 mod record;
@@ -57,6 +58,7 @@ pub use engine::{
 pub use error::{Error, Refusal};
 pub use leader::Leader;
 pub use partition::{Partitioner, murmur2, partition_of_key};
+pub use polled::PolledProducer;
 pub use profile::{ClientCertificate, Login, Profile, ProfileError, Tls};
 pub use record::Record;
 pub use thread::{

@@ -1,5 +1,7 @@
 //! Sockets, TLS and name lookups, for the drivers of the engine. No thread is started here.
 
+pub(crate) mod input;
+pub(crate) mod links;
 mod outbox;
 pub(crate) mod socket;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]

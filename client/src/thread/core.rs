@@ -23,7 +23,7 @@
 //! # The loan of the sockets
 //!
 //! On Linux, a caller that blocks for a result reads the sockets itself, while the IO thread sleeps. The answer then wakes
-//! one thread instead of two. Further callers wait for a signal. Delivery callbacks, `spin` and `io_core` end all loans.
+//! one thread instead of two. Further callers wait for a signal. Delivery callbacks end all loans.
 //!
 //! # Calls from inside the client
 //!
@@ -49,8 +49,9 @@ use super::signal::Signal;
 use super::standby::Standby;
 use crate::Error;
 use crate::clock::Clock;
-use crate::engine::{Accepted, Effect, Effects, Engine, Event, LinkId, Monotonic, Now};
-use crate::net::socket::{Failure, ReadHalf, Sockets};
+use crate::engine::{Accepted, Effect, Effects, Engine, LinkId, Monotonic, Now};
+use crate::net::links::Links;
+use crate::net::socket::{ReadHalf, Sockets};
 use crate::net::tls::Connector;
 
 /// A timer that is no longer needed is moved if it would fire within this time, and otherwise stays. This is less than the 1 ms
@@ -286,63 +287,25 @@ impl<'a> Step<'a> {
 }
 
 impl Core {
-    /// Carries out the effects, including those that result from doing so.
-    fn carry_out(&mut self, now: Now) {
-        loop {
-            let mut effects = std::mem::take(&mut self.effects);
-            for effect in effects.drain(..) {
-                match effect {
-                    Effect::Connect { link, address, .. } => self.sockets.connect(link, address),
-                    Effect::Send { link, bytes } => {
-                        if let Some(socket) = self.sockets.get(link) {
-                            socket.push(bytes);
-                        }
-                    }
-                    Effect::Close { link } => self.sockets.close(link),
-                    Effect::Resolve { name } => self.lookups.push(name),
-                    effect => self.notifications.add(effect),
-                }
-            }
-            self.effects = effects;
-            self.write(now);
-            for (link, failure) in self.sockets.take_failed() {
-                let event = match &failure {
-                    Failure::Closed => Event::Closed { link },
-                    Failure::NeverEstablished(cause) => Event::ConnectFailed { link, cause },
-                    Failure::Tls(cause) => Event::TlsFailed { link, cause },
-                };
-                self.engine.on_event(now, event, &mut self.effects);
-            }
-            if self.effects.is_empty() {
-                return;
-            }
+    pub(super) fn links(&mut self, now: Now) -> Links<'_, Token> {
+        Links {
+            engine: &mut self.engine,
+            effects: &mut self.effects,
+            sockets: &mut self.sockets,
+            now,
         }
+    }
+
+    fn carry_out(&mut self, now: Now) {
+        let Self { engine, effects, sockets, lookups, notifications, .. } = self;
+        Links { engine, effects, sockets, now }.carry_out(|effect| match effect {
+            Effect::Resolve { name } => lookups.push(name),
+            effect => notifications.add(effect),
+        });
     }
 
     fn track_memory(&mut self) {
         self.notifications.on_memory_used(self.engine.memory_used());
-    }
-
-    fn write(&mut self, now: Now) {
-        let mut failed = Vec::new();
-        for socket in self.sockets.iter_mut() {
-            while socket.may_write() {
-                let link = socket.link;
-                match socket.write() {
-                    Ok(0) => {}
-                    Ok(bytes) => {
-                        let event = Event::Sent { link, bytes: bytes as u64 };
-                        self.engine.on_event(now, event, &mut self.effects);
-                    }
-                    Err(error) => {
-                        tracing::debug!(%error, "write failed");
-                        failed.push(link);
-                        break;
-                    }
-                }
-            }
-        }
-        failed.into_iter().for_each(|link| self.sockets.fail(link));
     }
 
     /// Returns a signal for the next time that records leave the memory budget.
@@ -361,44 +324,5 @@ impl Core {
     /// None: the link is closed.
     pub(super) fn read_half(&mut self, link: LinkId) -> Option<ReadHalf> {
         self.sockets.get(link).map(|socket| socket.read_half())
-    }
-
-    pub(super) fn on_writable(&mut self, now: Now, link: LinkId) {
-        let Some(socket) = self.sockets.get(link) else { return };
-        let is_established = socket.on_writable();
-        self.engine.expire_records(now, &mut self.effects);
-        self.on_connect_progress(now, link, is_established);
-    }
-
-    /// Passes on the plaintext of a read. It is empty after a part of a TLS record, which still shows that the link is alive.
-    pub(super) fn on_received(&mut self, now: Now, link: LinkId, bytes: &[u8]) {
-        let Some(socket) = self.sockets.get(link) else { return };
-        if socket.is_established() {
-            return self.engine.on_event(now, Event::Received { link, bytes }, &mut self.effects);
-        }
-        // There is no plaintext yet, since a broker says nothing before the client's hello.
-        let is_established = socket.continue_handshake();
-        self.on_connect_progress(now, link, is_established);
-    }
-
-    fn on_connect_progress(
-        &mut self,
-        now: Now,
-        link: LinkId,
-        is_established: std::io::Result<bool>,
-    ) {
-        match is_established {
-            Ok(false) => {}
-            Ok(true) => self.engine.on_event(now, Event::Connected { link }, &mut self.effects),
-            Err(error) => self.sockets.fail_connect(link, &error),
-        }
-    }
-
-    pub(super) fn on_tls_failed(&mut self, link: LinkId, cause: String) {
-        self.sockets.fail_tls(link, cause);
-    }
-
-    pub(super) fn on_ended(&mut self, link: LinkId) {
-        self.sockets.fail(link);
     }
 }

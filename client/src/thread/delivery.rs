@@ -64,6 +64,21 @@ pub(super) enum Token {
     Callback(Arc<Callback>, u64),
 }
 
+impl Report {
+    /// The report of the first record in a batch.
+    pub(crate) fn of_first<T>(delivered: &Delivered<T>) -> Self {
+        Self {
+            topic: Arc::clone(&delivered.topic),
+            partition: delivered.partition,
+            offset: delivered.base_offset,
+            level: delivered.level,
+            append_time_ms: delivered.append_time_ms,
+            leader: delivered.leader,
+            stages: delivered.stages,
+        }
+    }
+}
+
 impl Delivery {
     /// Returns the handle, and the token that completes it.
     pub(super) fn new(cell: Cell) -> (Self, Token) {
@@ -166,16 +181,8 @@ impl Outcome {
                 Vec::new()
             }
             Self::Delivered(delivered) => {
+                let mut report = Report::of_first(&delivered);
                 let Delivered { mut tokens, base_offset, .. } = delivered;
-                let mut report = Report {
-                    topic: delivered.topic,
-                    partition: delivered.partition,
-                    offset: None,
-                    level: delivered.level,
-                    append_time_ms: delivered.append_time_ms,
-                    leader: delivered.leader,
-                    stages: delivered.stages,
-                };
                 let mut shared: Option<BatchResult> = None;
                 for (index, token) in (0u32..).zip(tokens.drain(..)) {
                     report.offset = base_offset.map(|base| base.advance(index.into()));

@@ -3,7 +3,7 @@
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::core::Shared;
 use super::delivery::{Outcome, Token};
@@ -34,44 +34,20 @@ enum Next {
 }
 
 impl IoThread {
-    /// Starts the thread, pinned to `core` if one is given. `spin`: time to poll for work without sleeping.
-    pub(super) fn start(
-        shared: &Arc<Shared>,
-        spin: Duration,
-        core: Option<usize>,
-    ) -> io::Result<()> {
+    pub(super) fn start(shared: &Arc<Shared>) -> io::Result<()> {
         let thread = Self {
             shared: Arc::clone(shared),
             pending: PendingNotifications::default(),
             used: Vec::new(),
             _stopped: SetOnDrop(Arc::clone(&shared.stopped)),
         };
-        let Some(core) = core else { return thread.spawn(spin) };
-        // A thread inherits the cores of its parent, and the caller's thread must keep its own.
-        let parent = std::thread::Builder::new().spawn(move || {
-            let named = |error: io::Error| {
-                io::Error::new(
-                    error.kind(),
-                    format!("cannot pin the IO thread to core {core}: {error}"),
-                )
-            };
-            pin(core).map_err(named).and_then(|()| thread.spawn(spin))
-        })?;
-        parent.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        std::thread::Builder::new().name("corelog-io".into()).spawn(move || thread.run()).map(drop)
     }
 
-    fn spawn(self, spin: Duration) -> io::Result<()> {
-        std::thread::Builder::new()
-            .name("corelog-io".into())
-            .spawn(move || self.run(spin))
-            .map(drop)
-    }
-
-    fn run(mut self, spin: Duration) {
+    fn run(mut self) {
         self.shared.io_thread.set_to_this_thread();
-        let mut busy_until = Instant::now();
         loop {
-            let next = self.prepare(!spin.is_zero() && Instant::now() < busy_until);
+            let next = self.prepare();
             self.deliver();
             let mut timeout = Some(Duration::ZERO);
             match (next, &self.shared.poller.standby) {
@@ -82,18 +58,13 @@ impl IoThread {
                 // Without a standby, the thread sleeps on the sockets.
                 (Next::Sleep(time), None) => timeout = time,
             }
-            match self.poll(timeout) {
-                _ if spin.is_zero() => {}
-                true => busy_until = Instant::now() + spin,
-                // A sender or a kernel worker on this core must not wait for the end of the spin.
-                false => std::thread::yield_now(),
-            }
+            self.poll(timeout);
             self.deliver();
         }
     }
 
     /// Processes timers, and plans the next sleep.
-    fn prepare(&mut self, is_spinning: bool) -> Next {
+    fn prepare(&mut self) -> Next {
         let mut step = self.shared.step();
         let now = step.now;
         let core = &mut *step.core;
@@ -111,7 +82,7 @@ impl IoThread {
             super::lookup::resolve(&self.shared, &name);
             return Next::Continue;
         }
-        if is_spinning || !self.pending.is_empty() {
+        if !self.pending.is_empty() {
             return Next::Continue;
         }
         let (wake, now) = (core.engine.next_wake(), now.monotonic);
@@ -125,19 +96,19 @@ impl IoThread {
         Next::Sleep(wake.map(|wake| Duration::from_nanos(wake.since(now))))
     }
 
-    /// Waits for the sockets for at most `timeout`, then handles their events. Returns whether there were any.
-    fn poll(&mut self, timeout: Option<Duration>) -> bool {
+    /// Waits for the sockets for at most `timeout`, then handles their events.
+    fn poll(&mut self, timeout: Option<Duration>) {
         let Self { shared, pending, used, .. } = self;
-        let Some(mut reader) = shared.poller.reader() else { return false };
-        let has_events = match reader.wait(timeout) {
-            Ok(has_events) => has_events,
-            Err(error) if error.kind() == ErrorKind::Interrupted => return false,
+        let Some(mut reader) = shared.poller.reader() else { return };
+        match reader.wait(timeout) {
+            Ok(()) => {}
+            Err(error) if error.kind() == ErrorKind::Interrupted => return,
             Err(error) => {
                 tracing::error!(%error, "polling sockets failed: the client stops");
                 shared.lock().is_stopping = true;
-                return false;
+                return;
             }
-        };
+        }
         shared.lock().io.is_asleep = false;
         reader.handle_events(shared, |mut step, has_next| {
             step.collect_results(pending);
@@ -147,7 +118,6 @@ impl IoThread {
                 deliver(shared, pending, used);
             }
         });
-        has_events
     }
 
     fn deliver(&mut self) {
@@ -185,19 +155,4 @@ impl Drop for SetOnDrop {
     fn drop(&mut self) {
         self.0.set(());
     }
-}
-
-#[cfg(target_os = "linux")]
-fn pin(core: usize) -> io::Result<()> {
-    use rustix::thread::{CpuSet, sched_setaffinity};
-    let mut cores = CpuSet::new();
-    if core < CpuSet::MAX_CPU {
-        cores.set(core);
-    }
-    Ok(sched_setaffinity(None, &cores)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn pin(_core: usize) -> io::Result<()> {
-    Err(ErrorKind::Unsupported.into())
 }

@@ -66,7 +66,7 @@ use crate::engine::{
     Config, Connection, ConsumerConfig, Counters, Engine, Metrics, ObjectiveReport,
 };
 use crate::net::tls;
-use crate::{Compression, Durability, Error, Partitioner, Profile, Session};
+use crate::{Compression, Durability, Error, Partitioner, PolledProducer, Profile, Session};
 
 /// A client of a cluster. Cheap to clone. When the last clone, producer, consumer or admin is dropped, it waits up to 3
 /// s for records in flight, fails the rest, and closes its connections. To wait without that limit, call
@@ -117,8 +117,7 @@ struct Inner {
 pub struct Builder {
     config: Config,
     connect_timeout: Duration,
-    spin: Duration,
-    io_core: Option<usize>,
+    close_timeout: Duration,
     listener: Option<Listener>,
     /// The error is that of a profile that the environment names. `connect` reports it.
     profile: Result<Profile, String>,
@@ -132,8 +131,7 @@ impl Client {
         Builder {
             config,
             connect_timeout: Duration::from_millis(1_800),
-            spin: Duration::ZERO,
-            io_core: None,
+            close_timeout: Duration::from_secs(3),
             listener: None,
             profile: Ok(Profile::default()),
         }
@@ -401,19 +399,11 @@ impl Builder {
         self
     }
 
-    /// Time for which the IO thread polls for work before it sleeps. Default 0. Saves the wake-up latency, but uses a
-    /// whole core while there is traffic.
+    /// Maximum time that each `close` waits, and so does the drop of the last handle. Default 3 s: that outlasts a failover,
+    /// and three handles close one after the other within the 10 s that Docker grants.
     #[must_use]
-    pub fn spin(mut self, spin: Duration) -> Self {
-        self.spin = spin;
-        self
-    }
-
-    /// Pins the IO thread to this core, numbered as by the kernel. Default: no pinning. With
-    /// [`spin`](Self::spin), choose a core that runs no shard. [`connect`](Self::connect) fails if the core is not available.
-    #[must_use]
-    pub fn io_core(mut self, core: usize) -> Self {
-        self.io_core = Some(core);
+    pub fn close_timeout(mut self, timeout: Duration) -> Self {
+        self.close_timeout = timeout;
         self
     }
 
@@ -452,6 +442,23 @@ impl Builder {
         builder.start(connector, None)
     }
 
+    /// Creates a producer without a thread, which the application polls. It connects with its first record.
+    /// This call blocks only to resolve host names.
+    ///
+    /// # Errors
+    /// As for [`connect_lazy`](Self::connect_lazy). `NotFound` if a host name cannot be resolved. `InvalidInput` with
+    /// [`on_objective`](Self::on_objective), whose callback needs the IO thread.
+    pub fn polled(self) -> Result<PolledProducer, IoError> {
+        if self.listener.is_some() {
+            return Err(IoError::new(
+                ErrorKind::InvalidInput,
+                "a polled producer has no `on_objective`: read its metrics",
+            ));
+        }
+        let (builder, connector) = self.prepare()?;
+        PolledProducer::new(builder.config, connector, builder.close_timeout)
+    }
+
     /// Applies the profile, and checks the settings. Returns the settings for TLS, if the profile has any.
     fn prepare(mut self) -> Result<(Self, Option<tls::Connector>), IoError> {
         let profile = self
@@ -487,10 +494,9 @@ impl Builder {
         connector: Option<tls::Connector>,
         first: Option<(String, SocketAddr)>,
     ) -> Result<Client, IoError> {
-        let Self { config, spin, io_core, listener, .. } = self;
+        let Self { config, listener, .. } = self;
         let delivery_max = Duration::from_nanos(config.producer.delivery_nanos_max);
-        let may_lend = spin.is_zero() && io_core.is_none();
-        let poller = poller::Poller::new(may_lend)?;
+        let poller = poller::Poller::new()?;
         let engine = Engine::new(config, crate::seed::fresh());
         let shared = Arc::new(Shared::new(engine, poller, connector));
         shared.lock().notifications.listener = listener;
@@ -498,7 +504,7 @@ impl Builder {
             lookup::report(&shared, &name, Ok(vec![address]));
             shared.lock().engine.prefer_address(address);
         }
-        io::IoThread::start(&shared, spin, io_core)?;
+        io::IoThread::start(&shared)?;
         Ok(Client { inner: Arc::new(Inner::new(shared, delivery_max)) })
     }
 }

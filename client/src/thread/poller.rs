@@ -3,25 +3,20 @@
 //! That is the IO thread, unless an application's thread blocks for an answer. Then that thread *borrows* the sockets, so
 //! the answer wakes one thread instead of two. This is the pattern of Schmidt et al., "Leader/Followers" (2000).
 
-use std::io::{self, ErrorKind, Read};
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
-use mio::net::TcpStream;
 use mio::{Events, Poll, Registry, Waker};
 
 use super::core::{Shared, Step};
 use super::standby::Standby;
 use crate::engine::LinkId;
-use crate::net::socket::SHORT_IO_REARMS;
-use crate::net::tls::Cipher;
+use crate::net::input::Buffers;
 
 /// Token of the waker. Links are numbered from 1.
 const WAKER: mio::Token = mio::Token(0);
-
-/// Maximum bytes per read: a quarter of a typical L2 cache.
-const READ_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct Poller {
@@ -43,44 +38,21 @@ pub(super) struct Reader {
     buffers: Buffers,
 }
 
-struct Buffers {
-    read: Box<[u8]>,
-    /// The content of `read` under TLS. Grows on first use.
-    decrypted: Vec<u8>,
-}
-
-/// The result of one read.
-enum Input<'a> {
-    /// `is_buffer_full`: the socket may hold more.
-    Bytes {
-        plaintext: &'a [u8],
-        is_buffer_full: bool,
-    },
-    /// An invalid TLS record or an alert, after valid records with this content.
-    TlsFailure {
-        plaintext: &'a [u8],
-        cause: String,
-    },
-    Nothing,
-    /// The broker has closed the connection, or the read has failed.
-    End(Option<io::Error>),
-}
-
 /// Lets the IO thread watch the sockets again when dropped.
 struct Loan<'a>(&'a Poller, &'a Standby);
 
 impl Poller {
-    pub fn new(may_lend: bool) -> io::Result<Self> {
+    pub fn new() -> io::Result<Self> {
         let poll = Poll::new()?;
         let registry = Arc::new(poll.registry().try_clone()?);
         let events = Events::with_capacity(64);
-        let buffers = Buffers { read: vec![0; READ_BYTES].into(), decrypted: Vec::new() };
+        let buffers = Buffers::new();
         Ok(Self {
             reader: Mutex::new(Reader { poll, events, buffers }),
             waker: Arc::new(Waker::new(&registry, WAKER)?),
             standby: Standby::new(&registry)?,
             registry,
-            may_lend: may_lend.into(),
+            may_lend: true.into(),
             is_lent: false.into(),
         })
     }
@@ -131,10 +103,10 @@ impl Drop for Loan<'_> {
 }
 
 impl Reader {
-    /// Waits for events, and returns whether there are any. [`Self::handle_events`] must follow, since each is reported
+    /// Waits for events. [`Self::handle_events`] must follow, since each is reported
     /// only once. `timeout` is rounded up to milliseconds.
-    pub fn wait(&mut self, timeout: Option<Duration>) -> io::Result<bool> {
-        self.poll.poll(&mut self.events, timeout).map(|()| !self.events.is_empty())
+    pub fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+        self.poll.poll(&mut self.events, timeout)
     }
 
     /// Passes the events to the engine. `finish` ends each step of the engine; its flag says that another one follows.
@@ -148,64 +120,17 @@ impl Reader {
             let Some(socket) = found else { continue };
             if socket.awaits_writable && (event.is_writable() || event.is_error()) {
                 let mut step = shared.step();
-                step.core.on_writable(step.now, link);
+                step.core.links(step.now).on_writable(link);
                 finish(step, is_readable || has_next);
             }
             while is_readable {
-                let input = self.buffers.read(&socket.stream, socket.cipher.as_deref());
+                let input = self.buffers.read(&socket);
                 let mut step = shared.step();
-                is_readable = step.core.read_half(link).is_some()
-                    && on_input(&mut step, link, input, is_closed);
+                is_readable = step.core.links(step.now).on_input(link, input, is_closed);
                 finish(step, is_readable || has_next);
             }
         }
     }
-}
-
-impl Buffers {
-    /// Reads once, and decrypts.
-    fn read(&mut self, mut stream: &TcpStream, cipher: Option<&Cipher>) -> Input<'_> {
-        let count = loop {
-            match stream.read(&mut self.read) {
-                Ok(0) => return Input::End(None),
-                Ok(count) => break count,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Input::Nothing,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Input::End(Some(error)),
-            }
-        };
-        let bytes = self.read.get(..count).unwrap_or_default();
-        let is_buffer_full = count == self.read.len();
-        let Some(cipher) = cipher else { return Input::Bytes { plaintext: bytes, is_buffer_full } };
-        self.decrypted.clear();
-        match cipher.decrypt(bytes, &mut self.decrypted) {
-            Ok(()) => Input::Bytes { plaintext: &self.decrypted, is_buffer_full },
-            Err(cause) => Input::TlsFailure { plaintext: &self.decrypted, cause },
-        }
-    }
-}
-
-/// Returns whether the socket has to be read again. `is_closed`: the end of the connection has been reported.
-fn on_input(step: &mut Step<'_>, link: LinkId, input: Input<'_>, is_closed: bool) -> bool {
-    match input {
-        Input::Bytes { plaintext, is_buffer_full } => {
-            step.core.on_received(step.now, link, plaintext);
-            // A short read has emptied the socket. On Unix, later data causes another event.
-            return is_buffer_full || is_closed || !SHORT_IO_REARMS;
-        }
-        Input::TlsFailure { plaintext, cause } => {
-            if !plaintext.is_empty() {
-                step.core.on_received(step.now, link, plaintext);
-            }
-            step.core.on_tls_failed(link, cause);
-        }
-        Input::Nothing => {}
-        Input::End(error) => {
-            tracing::debug!(?error, "the connection has ended");
-            step.core.on_ended(link);
-        }
-    }
-    false
 }
 
 impl std::fmt::Debug for Reader {

@@ -392,19 +392,3 @@ fn async_send_all_waits_for_room_and_keeps_the_order() {
     });
     assert!(reports.iter().map(|it| it.offset).eq((0..500).map(|it| Some(Offset(it)))));
 }
-
-#[test]
-fn io_thread_is_pinned_and_a_missing_core_is_an_error() {
-    use rustix::thread::{sched_getaffinity, sched_getcpu};
-    let (_peer, address) = Peer::start();
-    let (builder, core) = (Client::builder().address(address), sched_getcpu());
-    let error = builder.clone().io_core(99_999).connect().unwrap_err();
-    assert!(error.to_string().contains("core 99999"), "{error}");
-    let (sender, cores) = std::sync::mpsc::channel();
-    let client = builder.io_core(core).spin(Duration::from_millis(1)).connect().unwrap();
-    let producer =
-        client.producer().on_delivery(move |_, _| _ = sender.send(sched_getaffinity(None)));
-    producer.send(&record(0, "a"), 0).unwrap();
-    let cores = cores.recv_timeout(PATIENCE).unwrap().unwrap();
-    assert_eq!((cores.count(), cores.is_set(core)), (1, true));
-}
