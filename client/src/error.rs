@@ -144,9 +144,29 @@ pub enum Error {
     /// Records and requests in flight are not canceled, so their outcome is unknown.
     #[error("a callback or log subscriber cannot wait for its own client: wait on another thread")]
     WouldDeadlock,
+    /// Records have failed, and the application has not received their results. Only `flush` and `close` return this.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    RecordsFailed(Vec<FailedRecords>),
     /// The client is closed.
     #[error("the client is closed")]
     Closed,
+}
+
+/// The records of one topic in [`Error::RecordsFailed`].
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "records for topic {topic:?} have failed ({not_stored} not stored, {unknown} with an unknown outcome): {cause}"
+)]
+#[non_exhaustive]
+pub struct FailedRecords {
+    /// Name of the topic.
+    pub topic: Arc<str>,
+    /// Number of records that are not stored, and never will be.
+    pub not_stored: u64,
+    /// Number of records that may be stored.
+    pub unknown: u64,
+    /// The error of the topic's latest failure.
+    pub cause: Error,
 }
 
 /// An error returned by the broker.
@@ -191,6 +211,7 @@ impl Error {
             | Self::Unfinished { .. }
             | Self::WouldDeadlock => false,
             Self::DeadlineExceeded { sent } | Self::QuorumLost { sent, .. } => !sent,
+            Self::RecordsFailed(topics) => topics.iter().all(|failed| failed.unknown == 0),
             Self::Refused(refusal) => refusal.code.is_definite(),
             _ => true,
         }

@@ -55,7 +55,7 @@ pub use engine::{
     FetchedBatch, FetchedRecord, Isolation, Latencies, Metrics, ObjectiveReport, ObjectiveState,
     OutOfRange, PartitionOffsets, Position, Session,
 };
-pub use error::{Error, Refusal};
+pub use error::{Error, FailedRecords, Refusal};
 pub use leader::Leader;
 pub use partition::{Partitioner, murmur2, partition_of_key};
 pub use polled::PolledProducer;

@@ -4,19 +4,21 @@ use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use super::delivery::Token;
 use super::signal::Signal;
 use super::{
     AsyncAdmin, Builder, Client, Consumer, Deliveries, Delivery, GroupConsumer, Inner, Producer,
 };
 use crate::engine::{Connection, ConsumerConfig, Counters, GroupConfig, Metrics};
 use crate::queue::{QueueConfig, QueueWorker};
-use crate::{Error, Record};
+use crate::{Error, Record, Report};
 
 /// A [`Client`] whose calls wait as futures. Cheap to clone.
 ///
 /// Dropping it or its handles never blocks: records in flight get 3 s in the background, unless the process ends
-/// first. So await [`AsyncProducer::flush`] and [`GroupConsumer::close`] before `main` returns.
+/// first. So await [`close`](Self::close) before `main` returns.
 ///
 /// ```no_run
 /// # use corelog::{Client, Record};
@@ -25,6 +27,7 @@ use crate::{Error, Record};
 /// client.admin().create_topic_if_missing("orders", 4).await?;
 /// let delivery = client.producer().send(&Record::to("orders").value("3 apples")).await?;
 /// println!("stored at {:?}", delivery.await?.offset);
+/// client.close().await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -37,7 +40,6 @@ pub struct AsyncClient {
 #[derive(Clone, Debug)]
 pub struct AsyncProducer {
     producer: Producer,
-    inner: Arc<Inner>,
 }
 
 impl Builder {
@@ -132,7 +134,7 @@ impl AsyncClient {
 
 impl AsyncProducer {
     pub(super) fn new(inner: &Arc<Inner>) -> Self {
-        Self { producer: Producer::new(Arc::clone(inner)), inner: Arc::clone(inner) }
+        Self { producer: Producer::new(Arc::clone(inner)) }
     }
 
     /// Waits until the memory budget has room, then sends the record. Await the [`Delivery`] for its acknowledgment.
@@ -141,8 +143,33 @@ impl AsyncProducer {
     /// # Errors
     /// If the record was not accepted; then nothing happened.
     pub async fn send(&self, record: &Record<'_>) -> Result<Delivery, Error> {
+        self.when_accepted(record, || self.try_send(record)).await
+    }
+
+    /// Sends a record, and waits until it is stored. For many records, [`send`](Self::send) is faster.
+    /// Canceling the call does not cancel the record: give it a [deadline](Record::deadline).
+    ///
+    /// # Errors
+    /// If the record was not accepted, or has failed. [`Error::is_definite`] says whether it may still be stored.
+    pub async fn send_and_wait(&self, record: &Record<'_>) -> Result<Report, Error> {
+        self.send(record).await?.await
+    }
+
+    /// Like [`send`](Self::send), without a handle. If the record fails, the next [`flush`](Self::flush) or `close` says so.
+    ///
+    /// # Errors
+    /// If the record was not accepted.
+    pub async fn send_and_forget(&self, record: &Record<'_>) -> Result<(), Error> {
+        self.when_accepted(record, || self.producer.accept(record, Token::Unreported, false)).await
+    }
+
+    async fn when_accepted<T>(
+        &self,
+        record: &Record<'_>,
+        send: impl Fn() -> Result<T, Error>,
+    ) -> Result<T, Error> {
         self.retry_with_room(|| {
-            let sent = self.try_send(record);
+            let sent = send();
             let must_wait = matches!(sent, Err(Error::Full)) && record.deadline.is_none();
             (!must_wait).then_some(sent)
         })
@@ -152,7 +179,8 @@ impl AsyncProducer {
     /// Like [`Producer::send_all`], but awaits room in the memory budget. A call that is canceled may have sent the first
     /// records.
     pub async fn send_all(&self, records: &[Record<'_>]) -> Deliveries {
-        let (deliveries, mut next) = (Deliveries::new(&self.inner.shared, records.len()), 0);
+        let (deliveries, mut next) =
+            (Deliveries::new(&self.producer.inner.shared, records.len()), 0);
         let attempt = || {
             next = self.producer.accept_while_room(records, next, &deliveries);
             (next == records.len()).then_some(())
@@ -168,7 +196,7 @@ impl AsyncProducer {
             match (attempt(), room.take()) {
                 (Some(outcome), _) => return outcome,
                 // Tries once more after it has asked for the signal, since room may have come in between.
-                (None, None) => room = Some(self.inner.shared.lock().await_room()),
+                (None, None) => room = Some(self.producer.inner.shared.lock().await_room()),
                 (None, Some(room)) => poll_fn(|context| room.poll(context)).await,
             }
         }
@@ -183,9 +211,26 @@ impl AsyncProducer {
     }
 
     /// Sends lingering batches, and waits until all records sent before are delivered or failed.
-    pub async fn flush(&self) {
-        if let Some(flushed) = self.inner.begin_flush() {
-            poll_fn(|context| flushed.poll(context)).await;
-        }
+    ///
+    /// # Errors
+    /// As for [`Producer::flush`].
+    pub async fn flush(&self) -> Result<(), Error> {
+        self.producer.flush_async().await
+    }
+
+    /// Like [`Producer::close`].
+    ///
+    /// # Errors
+    /// As for [`Producer::close_within`].
+    pub async fn close(self) -> Result<(), Error> {
+        self.producer.close_async(self.producer.inner.close_timeout).await
+    }
+
+    /// Like [`Producer::close_within`].
+    ///
+    /// # Errors
+    /// As for [`Producer::close_within`].
+    pub async fn close_within(self, timeout: Duration) -> Result<(), Error> {
+        self.producer.close_async(timeout).await
     }
 }

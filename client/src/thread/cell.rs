@@ -8,13 +8,14 @@ use std::task::{Context, Poll, Waker};
 
 use super::core::Shared;
 use super::delivery::Report;
+use super::failures::Failure;
 use crate::Error;
 
 /// Cells of a page. Each keeps the whole page of 1 KiB allocated, with the results that were never taken from it.
 const PAGE_CELLS: usize = 32;
 
 /// The result of a batch. Here [`Report::offset`] is the offset of the batch's first record.
-pub(super) type BatchResult = Arc<Result<Report, Error>>;
+pub(super) type BatchResult = Arc<Result<Report, Failure>>;
 
 /// A reference to one cell. The engine has one and the application another.
 #[derive(Clone)]
@@ -109,7 +110,7 @@ fn take_result(mut state: MutexGuard<'_, State>) -> Result<Report, Error> {
     // Dropping a waker runs the application's code.
     drop(state);
     let State::Done(result, position) = before else { return Err(Error::Closed) };
-    Arc::unwrap_or_clone(result).map(|first| Report {
+    Arc::unwrap_or_clone(result).map_err(Failure::receive).map(|first| Report {
         offset: first.offset.map(|base| base.advance(position.into())),
         ..first
     })

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::Inner;
 use super::core::Step;
 use super::signal::Signal;
-use super::stream::Batches;
+use super::stream::{Batches, unless_closed};
 use super::unpacker::Unpacker;
 use crate::engine::{
     AssignmentId, BatchRecords, ConsumedRecord, ConsumerConfig, ConsumerId, Fetched, FetchedBatch,
@@ -56,7 +56,7 @@ pub struct Consumer {
 /// [sought](Consumer::seek) or [unassigned](Consumer::unassign).
 ///
 /// The exception is [`Error::Unreachable`], which is repeated once per delivery timeout: reading continues by itself
-/// when a broker answers again.
+/// when a broker answers again. [`Error::Closed`] concerns all partitions, and has an empty topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumeError {
     /// Name of the topic.
@@ -65,6 +65,12 @@ pub struct ConsumeError {
     pub partition: u32,
     /// The cause of the failure.
     pub error: Error,
+}
+
+impl ConsumeError {
+    fn closed() -> Self {
+        Self { topic: "".into(), partition: 0, error: Error::Closed }
+    }
 }
 
 impl fmt::Display for ConsumeError {
@@ -237,6 +243,9 @@ impl Consumer {
             if let Some(taken) = self.take() {
                 return Poll::Ready(taken);
             }
+            if self.inner.shared.lock().is_stopping {
+                return Poll::Ready(Err(ConsumeError::closed()));
+            }
             if self.signal.poll(context).is_pending() {
                 return Poll::Pending;
             }
@@ -275,14 +284,18 @@ impl Consumer {
         }
     }
 
-    /// Returns the next batch. None: there was none by `until`, or the client has ended.
+    /// Returns the next batch. None: there was none by `until`.
     fn wait(&self, until: Option<Instant>) -> Result<Option<FetchedBatch>, ConsumeError> {
         loop {
             if let Some(taken) = self.take() {
                 return taken.map(Some);
             }
             if !self.inner.shared.may_wait() || self.signal.wait_until(until).is_none() {
-                return self.take().transpose();
+                let is_closed = self.inner.shared.lock().is_stopping;
+                return self
+                    .take()
+                    .or_else(|| is_closed.then(|| Err(ConsumeError::closed())))
+                    .transpose();
             }
         }
     }
@@ -348,7 +361,7 @@ pub struct Records<C = Consumer> {
 impl<C> Records<C> {
     /// Ends the iteration after this time without a record, provided that the brokers could have sent one. If a
     /// partition remains unreachable for the client's delivery timeout, [`Error::Unreachable`] is returned as an item.
-    /// Without this setting the iterator never ends.
+    /// Without this setting the iterator ends only when the client is closed.
     #[must_use]
     pub fn until_idle(self, patience: Duration) -> Self {
         Self { patience: Some(patience), ..self }
@@ -368,13 +381,15 @@ impl<C: std::borrow::BorrowMut<Consumer>> Iterator for Records<C> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let consumer = self.consumer.borrow_mut();
-        let Some(patience) = self.patience else { return consumer.record_until(None).transpose() };
+        let Some(patience) = self.patience else {
+            return consumer.record_until(None).transpose().and_then(unless_closed);
+        };
         let mut until = Instant::now().checked_add(patience);
         let mut was_reachable = consumer.unreachable_partition().is_none();
         loop {
             match consumer.record_until(until) {
                 Ok(None) => {}
-                other => return other.transpose(),
+                other => return other.transpose().and_then(unless_closed),
             }
             // Silence means "no more records" only if the partitions were reachable for the whole time.
             let unreachable = consumer.unreachable_partition();

@@ -1,6 +1,6 @@
 //! The engine and its sockets behind one lock, and the rules for the threads that share them.
 //!
-//! Each client has one *IO thread*, from `connect` until its last handle is dropped. All other threads are *callers*.
+//! Each client has one *IO thread*, from `connect` until it is closed or its last handle is dropped. All other threads are *callers*.
 //!
 //! | work | thread |
 //! | --- | --- |
@@ -42,6 +42,7 @@ use std::time::{Duration, Instant};
 
 use super::cell::CellAllocator;
 use super::delivery::Token;
+use super::failures::Failures;
 use super::mark::ThreadMark;
 use super::notifications::{Notifications, PendingNotifications, Ticket};
 use super::poller::Poller;
@@ -69,6 +70,7 @@ pub(super) struct Shared {
     /// Signaled when records leave the producer's memory budget.
     room: Condvar,
     pub poller: Poller,
+    pub failures: Failures,
     /// Set when the IO thread has closed the client and delivered its last results.
     pub stopped: Arc<Signal<()>>,
 }
@@ -165,6 +167,7 @@ impl Shared {
             io_thread: ThreadMark::default(),
             room: Condvar::new(),
             poller,
+            failures: Failures::default(),
             stopped: Arc::default(),
         }
     }
@@ -243,7 +246,7 @@ impl<'a> Step<'a> {
         if must_wake {
             shared.wake();
         }
-        if let Some(ticket) = results.deliver() {
+        if let Some(ticket) = results.deliver(&shared.failures) {
             shared.end_deliveries([ticket]);
         }
     }

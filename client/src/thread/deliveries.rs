@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use super::core::Shared;
 use super::delivery::Report;
+use super::failures::Failure;
 use super::signal::Signal;
 use crate::Error;
 
@@ -14,7 +15,7 @@ use crate::Error;
 ///
 /// It is a `Future` for any runtime, and [`wait`](Self::wait) blocks on it. The reports are in the order of the records.
 #[derive(Debug)]
-#[must_use = "the results of the records are reported only here"]
+#[must_use = "wait for the results of the records, or flush the producer"]
 pub struct Deliveries {
     pub(super) results: Arc<Results>,
     client: Weak<Shared>,
@@ -43,7 +44,7 @@ pub(super) struct Results {
 #[derive(Debug)]
 struct Collected {
     /// None: the record is in flight.
-    results: Vec<Option<Result<Report, Error>>>,
+    results: Vec<Option<Result<Report, Failure>>>,
     missing: usize,
 }
 
@@ -86,12 +87,15 @@ impl Deliveries {
 
 /// Returns all reports, or all results if one is an error. Records without a result get the error `unfinished`.
 fn summarize(
-    results: Vec<Option<Result<Report, Error>>>,
+    results: Vec<Option<Result<Report, Failure>>>,
     unfinished: &Error,
 ) -> Result<Vec<Report>, SendAllError> {
     let results: Vec<_> = results
         .into_iter()
-        .map(|result| result.unwrap_or_else(|| Err(unfinished.clone())))
+        .map(|result| match result {
+            Some(result) => result.map_err(Failure::receive),
+            None => Err(unfinished.clone()),
+        })
         .collect();
     match results.iter().find_map(|result| result.as_ref().err()).cloned() {
         Some(first) => Err(SendAllError { results, first: Box::new(first) }),
@@ -112,7 +116,7 @@ impl Results {
         self.collected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn complete(&self, at: usize, result: Result<Report, Error>) {
+    pub(super) fn complete(&self, at: usize, result: Result<Report, Failure>) {
         let mut collected = self.lock();
         collected.results[at] = Some(result);
         collected.missing -= 1;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::cell::{BatchResult, Cell};
 use super::deliveries::Results;
+use super::failures::Failures;
 use crate::engine::{Delivered, Failed, ObjectiveReport};
 use crate::{Durability, Error, Leader, Offset, StageTimes};
 
@@ -30,7 +31,8 @@ pub struct Report {
     pub stages: Option<StageTimes>,
 }
 
-/// Handle of a record in flight. Dropping it does not cancel the record.
+/// Handle of a record in flight. Dropping it does not cancel the record, and neither does a timeout around it: use
+/// [`Record::deadline`](crate::Record::deadline). A failure that the handle has not returned fails the next flush.
 ///
 /// It is a `Future` for any runtime, and [`wait`](Self::wait) blocks on it.
 ///
@@ -47,7 +49,7 @@ pub struct Report {
 /// # }
 /// ```
 #[derive(Debug)]
-#[must_use = "the result of the record is reported only here"]
+#[must_use = "the record is not stored yet: wait for its result, or use `send_and_forget` and `flush`"]
 pub struct Delivery {
     cell: Cell,
 }
@@ -174,7 +176,7 @@ impl Outcome {
     }
 
     /// Reports the result to every recipient, and returns the emptied token vector for reuse.
-    pub(super) fn report(self) -> Vec<Token> {
+    pub(super) fn report(self, failures: &Failures) -> Vec<Token> {
         match self {
             Self::Objective(report, Listener(call)) => {
                 guarded(|| call(&report));
@@ -199,13 +201,23 @@ impl Outcome {
                 }
                 tokens
             }
-            Self::Failed(Failed { mut tokens, error, .. }) => {
-                let shared = Arc::new(Err(error.clone()));
+            Self::Failed(Failed { mut tokens, error, topic, .. }) => {
+                // The next flush may be hours away. An outage has a warning of its own.
+                let is_forgotten = tokens.iter().any(|token| matches!(token, Token::Unreported));
+                let must_warn = is_forgotten && !error.may_retry() && !failures.has_new(&topic);
+
+                let count = tokens.iter().filter(|token| !token.is_callback()).count();
+                let failure = failures.add(&topic, error.clone(), count as u64);
+                if must_warn {
+                    tracing::warn!(%topic, %error, "records have failed, as the next flush will report");
+                }
+
+                let shared = Arc::new(Err(failure.clone()));
                 for token in tokens.drain(..) {
                     match token {
                         Token::Unreported => {}
                         Token::Handle(cell) => cell.complete(&shared, 0),
-                        Token::OneOf(results, at) => results.complete(at, Err(error.clone())),
+                        Token::OneOf(results, at) => results.complete(at, Err(failure.clone())),
                         Token::Callback(callback, tag) => guarded(|| callback(tag, Err(&error))),
                     }
                 }

@@ -142,21 +142,28 @@ impl GroupConsumer {
         waited.map_err(|error| self.error(error))?.transpose()
     }
 
-    /// An endless iterator that blocks for each record.
+    /// An iterator that blocks for each record. It ends only when the client is closed.
     pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<ConsumedRecord, GroupError>> {
-        std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose())
+        std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose().and_then(unless_closed))
     }
 
-    /// Counts the last record as processed, completes the commits, and leaves the group. The callback is not called.
-    pub fn close(mut self) -> Completion {
+    /// Like [`close_within`](Self::close_within), with the [close timeout](crate::Builder::close_timeout) of 3 s by default.
+    pub fn close(self) -> Completion {
+        let timeout = self.inner.close_timeout;
+        self.close_within(timeout)
+    }
+
+    /// Makes the last automatic commit, and leaves the group. The callback is not called. If that takes longer than
+    /// `timeout`, the completion fails, and the next member gets the records since the last commit again.
+    pub fn close_within(mut self, timeout: Duration) -> Completion {
         self.act(|member| member.finish_event());
-        self.leave()
+        self.leave(timeout)
     }
 
-    fn leave(&mut self) -> Completion {
+    fn leave(&mut self, timeout: Duration) -> Completion {
         self.has_left = true;
         self.inner.shared.lock().notifications.consumers.remove(&self.id);
-        self.begin(|member| member.leave())
+        self.begin(|member| member.leave_within(timeout))
     }
 
     fn poll<D>(&mut self, context: &mut Context<'_>, next: Next<D>) -> Poll<Result<D, GroupError>> {
@@ -277,14 +284,14 @@ impl futures_core::Stream for GroupConsumer {
     type Item = Result<ConsumedRecord, GroupError>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.get_mut().poll(context, |member| member.next_record()).map(Some)
+        self.get_mut().poll(context, |member| member.next_record()).map(unless_closed)
     }
 }
 
 impl Drop for GroupConsumer {
     fn drop(&mut self) {
         if !self.has_left {
-            self.leave();
+            self.leave(self.inner.close_timeout);
         }
     }
 }
@@ -293,4 +300,10 @@ impl std::fmt::Debug for GroupConsumer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("GroupConsumer").field("group", &self.group).finish_non_exhaustive()
     }
+}
+
+/// Turns the error of a closed client into the end of a stream.
+fn unless_closed<D>(item: Result<D, GroupError>) -> Option<Result<D, GroupError>> {
+    let is_closed = item.as_ref().is_err_and(|failure| failure.error == Error::Closed);
+    (!is_closed).then_some(item)
 }

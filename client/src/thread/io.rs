@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::core::Shared;
-use super::delivery::{Outcome, Token};
+use super::delivery::Token;
 use super::notifications::{Answer, PendingNotifications};
 use super::signal::Signal;
-use crate::engine::Event;
+use crate::engine::{Effect, Event};
 
 /// State of the IO thread. Dropping it closes the client, even in a panic, and wakes every waiting thread.
 pub(super) struct IoThread {
@@ -127,7 +127,7 @@ impl IoThread {
 
 fn deliver(shared: &Shared, pending: &mut PendingNotifications, used: &mut Vec<Vec<Token>>) {
     pending.answers.drain(..).for_each(Answer::send);
-    used.extend(pending.outcomes.drain(..).map(Outcome::report));
+    used.extend(pending.outcomes.drain(..).map(|outcome| outcome.report(&shared.failures)));
     pending.flushes.drain(..).for_each(|flush| flush.set(()));
     if !pending.tickets.is_empty() {
         shared.end_deliveries(pending.tickets.drain(..));
@@ -140,9 +140,8 @@ impl Drop for IoThread {
         let (now, core) = (step.now, &mut *step.core);
         core.is_stopping = true;
         core.engine.close(now, &mut core.effects);
-        for signal in core.notifications.consumers.values() {
-            signal.set(());
-        }
+        let consumers = core.notifications.consumers.keys();
+        core.effects.extend(consumers.map(|&consumer| Effect::Readable { consumer }));
         step.collect_results(&mut self.pending);
         drop(step);
         self.deliver();

@@ -3,16 +3,19 @@
 
 mod access_admin;
 mod admin;
+mod alarm;
 mod async_admin;
 mod async_client;
 mod blocking;
 mod cell;
+mod closing;
 mod completion;
 mod consumer;
 mod core;
 mod credentials;
 mod deliveries;
 mod delivery;
+mod failures;
 mod group;
 mod group_admin;
 mod group_ranking;
@@ -58,7 +61,6 @@ pub use queue_admin::QueueStart;
 pub use read_to_end::ReadToEnd;
 pub use redrive::{DeadLetters, Redriven};
 pub use runner::{JobResult, JobRunner};
-use signal::Signal;
 pub use stream::Batches;
 pub use worker::{Job, QueueWorker};
 
@@ -68,9 +70,8 @@ use crate::engine::{
 use crate::net::tls;
 use crate::{Compression, Durability, Error, Partitioner, PolledProducer, Profile, Session};
 
-/// A client of a cluster. Cheap to clone. When the last clone, producer, consumer or admin is dropped, it waits up to 3
-/// s for records in flight, fails the rest, and closes its connections. To wait without that limit, call
-/// [flush](Producer::flush) first.
+/// A client of a cluster. Cheap to clone. End it with [`close`](Self::close), which returns the failures that the
+/// application has not received. Dropping the last clone or handle closes it too, but can only log them.
 ///
 /// Create **one client per process**, and clone it for threads and tasks. Each client has its own IO thread, connections
 /// and batches, so many clients are slower than one that is shared. A child of `fork` must create its own client.
@@ -92,6 +93,7 @@ pub struct Client {
 struct Inner {
     shared: Arc<Shared>,
     delivery_max: Duration,
+    close_timeout: Duration,
     /// The client may be dropped on an async runtime, so another thread waits for its end.
     is_async: AtomicBool,
     /// Zero point of the deadlines of transactions.
@@ -192,76 +194,6 @@ impl Client {
     #[must_use]
     pub fn counters(&self) -> Counters {
         *self.inner.shared.lock().engine.counters()
-    }
-}
-
-/// Maximum time that a dropped client waits for records in flight. A failover takes about a second.
-const DROP_WAIT_MAX: Duration = Duration::from_secs(3);
-
-impl Inner {
-    fn new(shared: Arc<Shared>, delivery_max: Duration) -> Self {
-        Self { shared, delivery_max, is_async: false.into(), started: Instant::now() }
-    }
-
-    /// Sends lingering batches and waits until all records sent before are delivered or failed, at most until `until`.
-    fn flush(&self, until: Option<Instant>) {
-        if let Some(flushed) = self.begin_flush() {
-            flushed.wait_until(until);
-        }
-    }
-
-    /// Sends lingering batches. Returns the signal of the flush's end, unless this thread must not wait for it.
-    fn begin_flush(&self) -> Option<Arc<Signal<()>>> {
-        if self.shared.is_stepping_here() {
-            return None;
-        }
-        let signal = Arc::new(Signal::default());
-        let mut step = self.shared.step();
-        let now = step.now;
-        let core = &mut *step.core;
-        if core.is_stopping {
-            return None;
-        }
-        let flush = core.engine.flush(now, &mut core.effects);
-        let is_io_thread = self.shared.is_io_thread();
-        if !is_io_thread {
-            core.notifications.flushes.insert(flush, Arc::clone(&signal));
-        }
-        step.finish();
-        (!is_io_thread).then_some(signal)
-    }
-
-    fn records_in_flight(&self) -> u64 {
-        self.shared.lock().engine.records_in_flight()
-    }
-}
-
-impl Drop for Inner {
-    fn drop(&mut self) {
-        if *self.is_async.get_mut() {
-            let shared = Arc::clone(&self.shared);
-            let blocking = Self::new(shared, self.delivery_max);
-            // If there is no thread to be had, the closure is dropped here, and the client ends as a blocking one.
-            return drop(std::thread::Builder::new().spawn(move || drop(blocking)));
-        }
-        let until = Instant::now() + DROP_WAIT_MAX;
-        if self.records_in_flight() > 0 && !std::thread::panicking() {
-            self.flush(Some(until));
-            let records = self.records_in_flight();
-            if records > 0 {
-                tracing::warn!(records, "client dropped with undelivered records");
-            }
-        }
-        // All members of groups and workers of queues are leaving by now, since each held a share of the client.
-        let has_members = || self.shared.lock().engine.member_count() > 0;
-        while self.shared.may_wait() && has_members() && Instant::now() < until {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        self.shared.lock().is_stopping = true;
-        self.shared.wake();
-        if !self.shared.is_io_thread() {
-            self.shared.stopped.wait_until(None);
-        }
     }
 }
 
@@ -494,7 +426,7 @@ impl Builder {
         connector: Option<tls::Connector>,
         first: Option<(String, SocketAddr)>,
     ) -> Result<Client, IoError> {
-        let Self { config, listener, .. } = self;
+        let Self { config, listener, close_timeout, .. } = self;
         let delivery_max = Duration::from_nanos(config.producer.delivery_nanos_max);
         let poller = poller::Poller::new()?;
         let engine = Engine::new(config, crate::seed::fresh());
@@ -505,6 +437,13 @@ impl Builder {
             shared.lock().engine.prefer_address(address);
         }
         io::IoThread::start(&shared)?;
-        Ok(Client { inner: Arc::new(Inner::new(shared, delivery_max)) })
+        let inner = Inner {
+            shared,
+            delivery_max,
+            close_timeout,
+            is_async: false.into(),
+            started: Instant::now(),
+        };
+        Ok(Client { inner: Arc::new(inner) })
     }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use super::delivery::{Listener, Outcome, Token};
+use super::failures::Failures;
 use super::signal::Signal;
 use crate::Error;
 use crate::engine::{AdminReply, ConsumerId, Effect, FlushId, RequestId};
@@ -42,8 +43,8 @@ pub(super) struct StepResults {
 
 impl StepResults {
     /// Delivers the results. Returns the ticket to end afterwards, if there is one.
-    pub(super) fn deliver(self) -> Option<Ticket> {
-        self.outcomes.into_iter().for_each(|outcome| drop(outcome.report()));
+    pub(super) fn deliver(self, failures: &Failures) -> Option<Ticket> {
+        self.outcomes.into_iter().for_each(|outcome| drop(outcome.report(failures)));
         self.answers.into_iter().for_each(Answer::send);
         self.flushes.into_iter().for_each(|flush| flush.set(()));
         self.ticket

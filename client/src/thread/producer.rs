@@ -1,11 +1,14 @@
 //! The producer for blocking code, futures and callbacks.
 
-use std::sync::Arc;
-use std::time::Instant;
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use super::core::Step;
+use super::deliveries::Results;
 use super::delivery::{Callback, Delivery, Report, Token};
-use super::{Deliveries, Inner};
+use super::failures::ReportedTotals;
+use super::{AsyncClient, Client, Deliveries, Inner, alarm};
 use crate::{Error, Record};
 
 /// Records that [`Producer::send_all`] adds under one lock. Full batches leave between two such steps.
@@ -22,20 +25,29 @@ const RECORDS_PER_STEP: usize = 1024;
 ///     // Returns as soon as the record is accepted. Many records are in flight at once.
 ///     producer.send_and_forget(&Record::to("orders").key("customer 7").value(order))?;
 /// }
+/// // Fails unless both records are stored.
 /// producer.flush()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
 /// A [`tracing`] subscriber may send log lines as records, except those of this client itself: a send from inside one
 /// of them returns [`Error::Full`].
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Producer {
-    inner: Arc<Inner>,
+    pub(super) inner: Arc<Inner>,
+    /// The client's failures as of this handle's creation, or its last flush.
+    seen: Mutex<ReportedTotals>,
+}
+
+impl Clone for Producer {
+    fn clone(&self) -> Self {
+        Self::new(Arc::clone(&self.inner))
+    }
 }
 
 impl Producer {
     pub(super) fn new(inner: Arc<Inner>) -> Self {
-        Self { inner }
+        Self { seen: Mutex::new(inner.shared.failures.reported()), inner }
     }
 
     /// Sends a record. Blocks while the memory budget is used up, at most for the delivery timeout.
@@ -73,12 +85,20 @@ impl Producer {
             match self.accept(record, Token::OneOf(Arc::clone(results), next), true) {
                 Ok(()) => {}
                 Err(Error::Full) => break,
-                Err(error) => results.complete(next, Err(error)),
+                Err(error) => self.refuse(results, next, record, error),
             }
             next = self.accept_while_room(records, next + 1, &deliveries);
         }
-        (next..records.len()).for_each(|at| results.complete(at, Err(Error::Full)));
+        for (at, record) in records.iter().enumerate().skip(next) {
+            self.refuse(results, at, record, Error::Full);
+        }
         deliveries
+    }
+
+    /// Reports a record of a `send_all` that was not accepted.
+    fn refuse(&self, results: &Results, at: usize, record: &Record<'_>, error: Error) {
+        let failure = self.inner.shared.failures.add(&record.topic.into(), error, 1);
+        results.complete(at, Err(failure));
     }
 
     /// Sends the records from position `next` on. Returns the position of the first one that the budget has no room for.
@@ -99,7 +119,7 @@ impl Producer {
                         has_room = false;
                         break;
                     }
-                    Err((error, _)) => results.complete(next, Err(error)),
+                    Err((error, _)) => self.refuse(results, next, record, error),
                 }
                 next += 1;
             }
@@ -109,7 +129,7 @@ impl Producer {
         next
     }
 
-    /// Fire and forget: sends a record without a delivery report. [`flush`](Self::flush) waits for it too.
+    /// Sends a record without a handle. If it fails, the next [`flush`](Self::flush) or `close` says so.
     ///
     /// # Errors
     /// If the record was not accepted.
@@ -134,13 +154,66 @@ impl Producer {
     }
 
     /// Sends lingering batches, and waits until all records sent before are delivered or failed and reported: every
-    /// handle is done and every callback has run. The results of the records do not matter here.
+    /// handle is done and every callback has run. That takes at most the delivery timeout, or a record's longer deadline.
     ///
     /// # Errors
-    /// Only [`Error::WouldDeadlock`], inside a callback of the same client. Lingering batches are still sent.
+    /// - [`Error::RecordsFailed`] if records have failed since this producer's last flush, and no handle or callback has
+    ///   returned that. It counts the records of all producers of the client. Flush the handle that has sent the
+    ///   records: a new one does not get the failures that an earlier flush has returned.
+    /// - [`Error::WouldDeadlock`] inside a callback of the same client. Lingering batches are still sent.
     pub fn flush(&self) -> Result<(), Error> {
-        self.inner.flush(None);
-        self.inner.shared.check_may_block()
+        let seen = self.seen().clone();
+        self.inner.shared.begin_flush().ok_or(Error::WouldDeadlock)?.wait_until(None);
+        self.report_failures(seen)
+    }
+
+    pub(super) async fn flush_async(&self) -> Result<(), Error> {
+        // Read first, so that two flushes of one handle at the same time both get a failure.
+        let seen = self.seen().clone();
+        let flushed = self.inner.shared.begin_flush().ok_or(Error::WouldDeadlock)?;
+        poll_fn(|context| flushed.poll(context)).await;
+        self.report_failures(seen)
+    }
+
+    /// Like [`close_within`](Self::close_within), with the [close timeout](super::Builder::close_timeout) of 3 s by default.
+    ///
+    /// # Errors
+    /// As for [`close_within`](Self::close_within).
+    pub fn close(self) -> Result<(), Error> {
+        let timeout = self.inner.close_timeout;
+        self.close_within(timeout)
+    }
+
+    /// Flushes for at most this time. If the producer is the last handle of its client, it closes the client too.
+    ///
+    /// # Errors
+    /// As for [`flush`](Self::flush). [`Error::DeadlineExceeded`] if records are left, which the client keeps sending
+    /// for its other handles. [`Client::close`] ends them for certain.
+    pub fn close_within(self, timeout: Duration) -> Result<(), Error> {
+        self.inner.block_on(self.close_async(timeout))
+    }
+
+    pub(super) async fn close_async(&self, timeout: Duration) -> Result<(), Error> {
+        let seen = self.seen().clone();
+        let outcome = if Arc::strong_count(&self.inner) == 1 {
+            let client = Client { inner: Arc::clone(&self.inner) };
+            AsyncClient { client }.close_within(timeout).await
+        } else {
+            let flushed = alarm::within(timeout, self.flush_async()).await;
+            // The failures so far stay new, since their counts would not cover the records that are left.
+            flushed.ok_or(Error::DeadlineExceeded { sent: true })?
+        };
+        self.report_failures(seen).and(outcome)
+    }
+
+    fn report_failures(&self, mut seen: ReportedTotals) -> Result<(), Error> {
+        let outcome = self.inner.shared.failures.report_since(&mut seen);
+        *self.seen() = seen;
+        outcome
+    }
+
+    fn seen(&self) -> MutexGuard<'_, ReportedTotals> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn accept_with_handle(&self, record: &Record<'_>, may_block: bool) -> Result<Delivery, Error> {
@@ -150,7 +223,12 @@ impl Producer {
         Ok(delivery)
     }
 
-    fn accept(&self, record: &Record<'_>, token: Token, may_block: bool) -> Result<(), Error> {
+    pub(super) fn accept(
+        &self,
+        record: &Record<'_>,
+        token: Token,
+        may_block: bool,
+    ) -> Result<(), Error> {
         self.accept_in(self.step()?, record, token, may_block)
     }
 
@@ -240,6 +318,22 @@ impl CallbackProducer {
     /// As for [`Producer::flush`].
     pub fn flush(&self) -> Result<(), Error> {
         self.producer.flush()
+    }
+
+    /// Like [`Producer::close`].
+    ///
+    /// # Errors
+    /// As for [`Producer::close_within`].
+    pub fn close(self) -> Result<(), Error> {
+        self.producer.close()
+    }
+
+    /// Like [`Producer::close_within`].
+    ///
+    /// # Errors
+    /// As for [`Producer::close_within`].
+    pub fn close_within(self, timeout: Duration) -> Result<(), Error> {
+        self.producer.close_within(timeout)
     }
 }
 

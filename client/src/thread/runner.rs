@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::signal::Signal;
 use super::worker::{Job, Outstanding, QueueWorker};
-use super::{AsyncClient, Client};
+use super::{AsyncClient, Client, alarm};
 use crate::engine::{Ack, QueueConfig, QueueError};
 
 /// A blocked runner looks at its flag so often. A signal handler can set a flag, but cannot wake a thread.
@@ -28,7 +28,7 @@ pub type JobResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 /// - A handler that exceeds [`QueueConfig::processing_max`] loses its job, but keeps its place until it ends.
 ///   [`Job::lease_lost`] tells it when to give up.
 /// - The runner waits out outages of any length.
-/// - At shutdown it starts no further job, lets the running ones finish, and returns when their answers are durable.
+/// - At shutdown it starts no further job, lets the running ones [finish](Self::shutdown_grace), and returns when their answers are durable.
 ///
 /// ```no_run
 /// # async fn send_mail(_: Option<&[u8]>) -> std::io::Result<()> { Ok(()) }
@@ -45,6 +45,7 @@ pub struct JobRunner {
     client: Client,
     config: QueueConfig,
     concurrency: usize,
+    shutdown_grace: Duration,
 }
 
 /// A job whose handler has not ended.
@@ -59,7 +60,12 @@ type Task = (Job, Arc<Signal<JobResult>>);
 impl Client {
     /// Prepares a runner for a queue: the name of a topic, or a [`QueueConfig`]. It creates the queue if necessary.
     pub fn worker(&self, queue: impl Into<QueueConfig>) -> JobRunner {
-        JobRunner { client: self.clone(), config: queue.into(), concurrency: 1 }
+        JobRunner {
+            client: self.clone(),
+            config: queue.into(),
+            concurrency: 1,
+            shutdown_grace: Duration::from_secs(5),
+        }
     }
 }
 
@@ -74,6 +80,14 @@ impl JobRunner {
     /// Sets the number of jobs that may run at a time. The default and the minimum are 1.
     pub fn concurrency(self, jobs: usize) -> Self {
         Self { concurrency: jobs.max(1), ..self }
+    }
+
+    /// Sets the time that running handlers get at the end. Default 5 s, which leaves time for the answers within the 10 s
+    /// that Docker grants. Slower handlers are dropped, and their jobs are given back without counting as failed.
+    ///
+    /// [`run_on_threads`](Self::run_on_threads) cannot stop a handler, and always waits for it.
+    pub fn shutdown_grace(self, time: Duration) -> Self {
+        Self { shutdown_grace: time, ..self }
     }
 
     /// Runs async handlers until `shutdown` completes. It needs no particular runtime.
@@ -103,11 +117,18 @@ impl JobRunner {
         })
         .await;
         worker.stop_fetching();
-        poll_fn(|context| {
+        let finished = poll_fn(|context| {
             poll_handlers(config, &mut running, context);
             if running.is_empty() { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
+        });
+        alarm::within(self.shutdown_grace, finished).await;
+        for Running { handler, job } in running {
+            // The handler ends first, so that the job never runs twice at a time.
+            drop(handler);
+            tracing::warn!(topic = config.topic, receipt = %job.receipt(), "giving back a job that outlasts the shutdown");
+            job.answer(&Ack::Return);
+        }
+
         let closed = worker.close().await.map_err(|error| config.error(None, error));
         outcome.and(closed)
     }
@@ -176,7 +197,7 @@ impl JobRunner {
                 false => Poll::Pending,
             });
             // The threads end when this future is dropped with its sender.
-            let mut run = pin!(self.run_until(flag, move |job| {
+            let mut run = pin!(self.shutdown_grace(Duration::MAX).run_until(flag, move |job| {
                 let result = Arc::new(Signal::default());
                 sender.send((job, Arc::clone(&result))).expect("the receiver outlives the threads");
                 poll_fn(move |context| result.poll(context))

@@ -158,9 +158,9 @@ impl QueueWorker {
             .unwrap_or(Ok(Vec::new()))
     }
 
-    /// An endless iterator that blocks for each job.
+    /// An iterator that blocks for each job. It ends only when the client is closed.
     pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<Job, QueueError>> {
-        std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose())
+        std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose().and_then(unless_closed))
     }
 
     /// Gives one answer to many jobs of this worker. Each succeeds or fails by itself, and the completion has the first error.
@@ -181,11 +181,17 @@ impl QueueWorker {
         self.handle.ack(&receipts.into_iter().collect::<Vec<_>>(), ack)
     }
 
-    /// Completes when all answers so far have ended. Async programs await this before they exit. It fails if the
-    /// brokers were unreachable for so long that an answer was given up.
+    /// Like [`close_within`](Self::close_within), with the [close timeout](crate::Builder::close_timeout) of 3 s by default.
     pub fn close(self) -> Completion {
+        let timeout = self.handle.inner.close_timeout;
+        self.close_within(timeout)
+    }
+
+    /// Completes when all answers so far have ended. Async programs await this before they exit. It fails if an answer
+    /// is still open after `timeout`, or after 30 s without a broker. That job may then run again.
+    pub fn close_within(self, timeout: Duration) -> Completion {
         Completion::begin(&self.handle.inner, |engine, now, effects| {
-            engine.worker(now, self.handle.id, effects, |it| it.drain())
+            engine.worker(now, self.handle.id, effects, |worker| worker.drain_within(timeout))
         })
     }
 
@@ -409,12 +415,12 @@ pub(super) fn with_worker<R>(
     result
 }
 
-/// An endless stream of jobs.
+/// A stream of jobs, which ends only when the client is closed. A job without an answer is delivered again.
 impl futures_core::Stream for QueueWorker {
     type Item = Result<Job, QueueError>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.poll(context, 1).map_ok(|mut jobs| jobs.remove(0)).map(Some)
+        self.poll(context, 1).map_ok(|mut jobs| jobs.remove(0)).map(unless_closed)
     }
 }
 
@@ -459,4 +465,10 @@ impl Drop for Handle {
     fn drop(&mut self) {
         self.act(|worker| worker.end());
     }
+}
+
+/// Turns the error of a closed client into the end of a stream.
+fn unless_closed<D>(item: Result<D, QueueError>) -> Option<Result<D, QueueError>> {
+    let is_closed = item.as_ref().is_err_and(|failure| failure.error == Error::Closed);
+    (!is_closed).then_some(item)
 }

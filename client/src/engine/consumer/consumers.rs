@@ -110,6 +110,8 @@ pub(crate) struct Consumers {
     list: Vec<Consumer>,
     /// Slots of `list` that are free for reuse.
     free: Vec<ConsumerId>,
+    /// The client is about to close, and reuses no slot.
+    is_closing: bool,
     pub assignments: BTreeMap<AssignmentId, Assignment>,
     pub next_assignment: u64,
     /// Assignments by topic.
@@ -157,7 +159,7 @@ impl Consumers {
         config.partition_bytes_max = config.partition_bytes_max.max(1);
         config.bytes_min = config.bytes_min.max(1);
         let consumer = Consumer::new(config);
-        match self.free.pop() {
+        match self.free.pop_if(|_| !self.is_closing) {
             Some(id) => {
                 self[id] = consumer;
                 id
@@ -167,6 +169,10 @@ impl Consumers {
                 ConsumerId(self.list.len() as u32 - 1)
             }
         }
+    }
+
+    pub(crate) fn stop_reusing_ids(&mut self) {
+        self.is_closing = true;
     }
 
     /// Ends a consumer without assignments.

@@ -1,8 +1,10 @@
 //! Commands for members of consumer groups, and the delivery of their answers and timers.
 
+use std::time::Duration;
+
 use crate::Error;
 use crate::engine::group::{GroupConfig, Member, MemberState};
-use crate::engine::{ConsumerConfig, ConsumerId, Effects, Engine, Now, OutOfRange};
+use crate::engine::{ConsumerConfig, ConsumerId, Effects, Engine, Now, OutOfRange, RequestId};
 
 impl<T> Engine<T> {
     /// Begins to join a group. [`Effect::Readable`](crate::engine::Effect::Readable) says when the member has an event.
@@ -48,6 +50,24 @@ impl<T> Engine<T> {
     #[must_use]
     pub fn member_count(&self) -> usize {
         self.members.len() + self.workers.len()
+    }
+
+    /// Makes all members leave and all workers drain. Returns a request for the end of each.
+    pub fn dismiss_members(
+        &mut self,
+        now: Now,
+        timeout: Duration,
+        effects: &mut Effects<T>,
+    ) -> Vec<RequestId> {
+        // The handles of these members live on, so a new consumer must not get one of their ids.
+        self.consumers.stop_reusing_ids();
+
+        let mut requests = Vec::new();
+        for id in self.members.keys().chain(self.workers.keys()).copied().collect::<Vec<_>>() {
+            requests.extend(self.member(now, id, effects, |member| member.leave_within(timeout)));
+            requests.extend(self.worker(now, id, effects, |worker| worker.drain_within(timeout)));
+        }
+        requests
     }
 
     fn with_member<R>(

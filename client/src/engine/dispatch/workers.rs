@@ -49,6 +49,9 @@ impl<T> Engine<T> {
         if worker.state.has_ended() {
             self.workers.remove(&id);
             self.consumers.end(id);
+        } else if worker.state.is_drain_overdue(worker.cx.now) {
+            // The id is not given back, since jobs that the application still holds would reach its next owner.
+            self.workers.remove(&id)?.close(id, effects);
         }
         Some(result)
     }

@@ -30,6 +30,8 @@ pub(super) struct Session {
     stalled_leave: Option<GroupHeartbeat>,
     pub epoch: i32,
     pub life: Life,
+    /// The calls that wait for the leave.
+    leave_calls: Vec<RequestId>,
     /// The coordinator keeps the member at least until then, unless an operator or a successor with its instance id removes it.
     pub valid_until: Monotonic,
     /// Longest session timeout that a coordinator has named, ns.
@@ -55,8 +57,8 @@ pub(super) enum Life {
     Stalled(Option<(PartitionId, Offset)>),
     /// A successor has the member's instance id. The member never joins again, since it could lock that one out.
     Fenced,
-    /// The call that waits for the leave, and its deadline.
-    Leaving(RequestId, Monotonic),
+    /// The member ends at this time at the latest.
+    Leaving(Monotonic),
     Left,
 }
 
@@ -76,6 +78,7 @@ impl Session {
             stalled_leave: None,
             epoch: GroupHeartbeat::JOIN,
             life: Life::Active,
+            leave_calls: Vec::new(),
             valid_until: Monotonic(0),
             timeout: None,
             heartbeat_at: cx.now,
@@ -134,14 +137,18 @@ impl MemberState {
 impl<T> Member<'_, T> {
     /// Stops reading, completes the commits, and leaves the group. [`Effect::Answered`] follows, and the member is gone.
     pub fn leave(&mut self) -> RequestId {
-        if let Life::Leaving(request, _) = self.state.session.life {
-            return request;
+        self.leave_within(Duration::from_nanos(self.cx.config.request_nanos_max))
+    }
+
+    /// Like [`leave`](Self::leave), but gives up after this time. A second call shares the time of the first.
+    pub fn leave_within(&mut self, timeout: Duration) -> RequestId {
+        if !matches!(self.state.session.life, Life::Leaving(_)) {
+            self.commit_automatically();
+            self.stop_reading();
+            self.state.session.life = Life::Leaving(self.cx.now.after(nanos(timeout)));
         }
-        self.commit_automatically();
-        self.stop_reading();
         let request = self.cx.requests.next_id();
-        let deadline = self.cx.now.after(self.cx.config.request_nanos_max);
-        self.state.session.life = Life::Leaving(request, deadline);
+        self.state.session.leave_calls.push(request);
         self.advance();
         request
     }
@@ -149,11 +156,10 @@ impl<T> Member<'_, T> {
     pub(crate) fn end(&mut self, outcome: Result<(), Error>) {
         self.fail_commits(outcome.as_ref().err().unwrap_or(&Error::Closed));
         self.stop_reading();
-        if let Life::Leaving(request, _) =
-            std::mem::replace(&mut self.state.session.life, Life::Left)
-        {
-            self.effects
-                .push(Effect::Answered { request, answer: outcome.map(|()| AdminReply::Done) });
+        self.state.session.life = Life::Left;
+        for request in self.state.session.leave_calls.drain(..) {
+            let answer = outcome.clone().map(|()| AdminReply::Done);
+            self.effects.push(Effect::Answered { request, answer });
         }
     }
 
@@ -163,6 +169,11 @@ impl<T> Member<'_, T> {
             return;
         }
         let now = self.cx.now;
+        let ends_at = if let Life::Leaving(at) = self.state.session.life { Some(at) } else { None };
+        if ends_at.is_some_and(|at| at <= now) {
+            return self.end(Err(Error::DeadlineExceeded { sent: true }));
+        }
+
         let commits_at = self.advance_commits();
         if self.has_events() {
             self.state.busy_since.get_or_insert(now);
@@ -185,6 +196,7 @@ impl<T> Member<'_, T> {
         let times = commits_at
             .into_iter()
             .chain(stalls_at)
+            .chain(ends_at)
             .chain([session.heartbeat_at, session.not_before]);
         self.cx.retries.remove(&(session.wake_at, Retry::Member(self.id)));
         if let Some(at) = times.filter(|at| *at > now).min() {
@@ -364,7 +376,7 @@ impl<T> Member<'_, T> {
                         .contains(&it)
             });
         match (code, session.life) {
-            (_, Life::Leaving(_, deadline)) if deadline <= now || !is_temporary => {
+            (_, Life::Leaving(deadline)) if deadline <= now || !is_temporary => {
                 self.end(Err(error))
             }
             (Some(UnknownMember | FencedMemberEpoch), _) => {

@@ -117,7 +117,9 @@ impl<T> Worker<'_, T> {
             let answer = self.state.abandoned.clone().map_or(Ok(AdminReply::Done), Err);
             let done = |request| Effect::Answered { request, answer: answer.clone() };
             self.effects.extend(self.state.drains.drain(..).map(done));
+            self.state.drain_deadline = None;
         }
+        wake(self.state.drain_deadline);
         wake(self.state.fetched.front().map(|first| first.return_at));
         wake(self.state.held.next_deadline());
         let timer = |at| (at, Retry::Member(self.id));

@@ -11,7 +11,7 @@ use super::requests::{InFlight, Sent, Source};
 use super::{Ack, Leased, QueueConfig, QueueError, Receipt};
 use crate::Error;
 use crate::engine::cluster::context::Context;
-use crate::engine::step::time::MILLIS;
+use crate::engine::step::time::{MILLIS, nanos};
 use crate::engine::{AdminReply, ConsumerId, Effect, Effects, Monotonic, RequestId};
 
 /// Answers wait at most so long for the application's next fetch, to share its round trip and its flush. A much shorter
@@ -49,6 +49,8 @@ pub(crate) struct WorkerState {
     pub(super) lease_ms: u32,
     /// Calls of `drain` that have not ended.
     pub(super) drains: Vec<RequestId>,
+    /// A drain gives up the open answers at this time. None: each answer has the time of a request.
+    pub(super) drain_deadline: Option<Monotonic>,
     /// Why the first answer was given up during a drain. The drain fails with it.
     pub(super) abandoned: Option<Error>,
     /// The partition that is fetched first, and until when.
@@ -100,6 +102,7 @@ impl WorkerState {
             settings_check,
             held: Held::default(),
             abandoned: None,
+            drain_deadline: None,
             unreported: BTreeMap::new(),
             demand: Demand::None,
             sources,
@@ -138,7 +141,11 @@ impl WorkerState {
         self.demand == Demand::Ending && self.is_drained()
     }
 
-    /// The engine is closed. Open answers may have been sent.
+    pub(crate) fn is_drain_overdue(&self, now: Monotonic) -> bool {
+        self.drain_deadline.is_some_and(|deadline| deadline <= now)
+    }
+
+    /// The engine is closed, or a drain is overdue. Open answers may have been sent.
     pub(crate) fn close<T>(self, id: ConsumerId, effects: &mut Effects<T>) {
         let calls = self.acks.open_calls().chain(self.drains).chain(self.held.watchers());
         effects.extend(
@@ -152,6 +159,9 @@ impl<T> Worker<'_, T> {
     /// Takes up to `count` records, at least one and at most 1,000. None: they are requested, and
     /// [`Effect::Readable`] follows.
     pub fn take(&mut self, count: usize) -> Option<Result<Vec<Leased>, QueueError>> {
+        if self.state.is_stopping() {
+            return None;
+        }
         let count = count.clamp(1, QUEUE_RECORDS_MAX as usize);
         self.return_unclaimed();
         let WorkerState { config, fetched, held, error, demand, .. } = &mut *self.state;
@@ -171,7 +181,9 @@ impl<T> Worker<'_, T> {
 
     /// The application no longer waits for the records of [`take`](Self::take).
     pub fn cancel(&mut self) {
-        self.state.demand = Demand::None;
+        if !self.state.is_stopping() {
+            self.state.demand = Demand::None;
+        }
     }
 
     /// Answers records. [`Effect::Answered`] follows when all answers are durable or have failed.
@@ -251,9 +263,17 @@ impl<T> Worker<'_, T> {
     /// Returns the records that the application has not taken. [`Effect::Answered`] follows when no answer is open.
     pub fn drain(&mut self) -> RequestId {
         let request = self.cx.requests.next_id();
-        self.state.demand = Demand::Draining;
+        if self.state.demand != Demand::Ending {
+            self.state.demand = Demand::Draining;
+        }
         self.state.drains.push(request);
         request
+    }
+
+    /// Like [`drain`](Self::drain). If answers are still open after this time, they fail and the worker ends.
+    pub fn drain_within(&mut self, timeout: Duration) -> RequestId {
+        self.state.drain_deadline.get_or_insert(self.cx.now.after(nanos(timeout)));
+        self.drain()
     }
 
     /// Drains the worker, and then removes it.

@@ -1,0 +1,167 @@
+//! Flushes, and the end of a client: by `close`, or by the drop of its last handle.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::core::Shared;
+use super::signal::Signal;
+use super::{AsyncClient, Client, Inner};
+use crate::Error;
+use crate::engine::AdminReply;
+use crate::error::report_at_drop;
+
+impl Client {
+    /// Like [`close_within`](Self::close_within), with the [close timeout](super::Builder::close_timeout) of 3 s by default.
+    ///
+    /// # Errors
+    /// As for [`close_within`](Self::close_within).
+    pub fn close(self) -> Result<(), Error> {
+        self.inner.shared.close(self.inner.close_timeout)
+    }
+
+    /// Ends the client for all its clones and handles, within this time.
+    ///
+    /// Records in flight are delivered, members commit their finished records and leave, and workers complete their answers.
+    /// Records that are left at the end fail. Later calls return [`Error::Closed`], and streams end.
+    ///
+    /// # Errors
+    /// - [`Error::RecordsFailed`] with the failures that no handle, callback or flush has returned.
+    /// - Otherwise the reason for which a member or a worker could not finish. Some records will be processed again.
+    /// - [`Error::WouldDeadlock`] inside a callback. The client stays open.
+    pub fn close_within(self, timeout: Duration) -> Result<(), Error> {
+        self.inner.shared.close(timeout)
+    }
+}
+
+impl AsyncClient {
+    /// Like [`Client::close`]. Await it before `main` returns.
+    ///
+    /// # Errors
+    /// As for [`Client::close_within`].
+    pub async fn close(self) -> Result<(), Error> {
+        let timeout = self.client.inner.close_timeout;
+        self.close_within(timeout).await
+    }
+
+    /// Like [`Client::close_within`].
+    ///
+    /// # Errors
+    /// As for [`Client::close_within`].
+    pub async fn close_within(self, timeout: Duration) -> Result<(), Error> {
+        let shared = &self.client.inner.shared;
+        let mut seen = shared.failures.told();
+        let stopped = shared.stop_in_background(timeout, |_| {});
+        let outcome = poll_fn(|context| stopped.poll(context)).await;
+        shared.failures.tell(&mut seen).and(outcome)
+    }
+}
+
+impl Shared {
+    /// Sends lingering batches. Returns the signal of the flush's end, unless this thread must not wait for it.
+    pub(super) fn begin_flush(&self) -> Option<Arc<Signal<()>>> {
+        if self.is_stepping_here() {
+            return None;
+        }
+        let signal = Arc::new(Signal::default());
+        let mut step = self.step();
+        let core = &mut *step.core;
+        let flush = core.engine.flush(step.now, &mut core.effects);
+        let is_io_thread = self.is_io_thread();
+        if !is_io_thread {
+            core.notifications.flushes.insert(flush, Arc::clone(&signal));
+        }
+        step.finish();
+        (!is_io_thread).then_some(signal)
+    }
+
+    fn close(&self, timeout: Duration) -> Result<(), Error> {
+        self.check_may_block()?;
+        let mut seen = self.failures.told();
+        let outcome = self.stop(timeout);
+        self.failures.tell(&mut seen).and(outcome)
+    }
+
+    /// Finishes the work in progress, and ends the IO thread. The error is that of a member or a worker.
+    fn stop(&self, timeout: Duration) -> Result<(), Error> {
+        let until = Instant::now().checked_add(timeout);
+        let departures = self.dismiss_members(timeout);
+        if let Some(flushed) = self.begin_flush() {
+            flushed.wait_until(until);
+        }
+
+        let mut outcome = Ok(());
+        for departure in departures.iter().filter(|_| !self.is_io_thread()) {
+            let answer =
+                departure.wait_until(until).unwrap_or(Err(Error::DeadlineExceeded { sent: true }));
+            outcome = outcome.and(answer.map(drop));
+        }
+
+        self.lock().is_stopping = true;
+        self.wake();
+        if !self.is_io_thread() {
+            self.stopped.wait_until(None);
+            // The wait has taken the signal, which the next handle needs too.
+            self.stopped.set(());
+        }
+        outcome
+    }
+
+    /// Makes all members leave, and all workers drain. Returns a signal for the end of each.
+    fn dismiss_members(&self, timeout: Duration) -> Vec<Arc<Signal<Result<AdminReply, Error>>>> {
+        let mut step = self.step();
+        let core = &mut *step.core;
+        let mut departures = Vec::new();
+        for request in core.engine.dismiss_members(step.now, timeout, &mut core.effects) {
+            departures.push(Arc::clone(core.notifications.requests.entry(request).or_default()));
+        }
+        step.finish();
+        departures
+    }
+
+    /// Runs [`Self::stop`] and `then` on another thread, or on this one if the system refuses a thread.
+    fn stop_in_background(
+        self: &Arc<Self>,
+        timeout: Duration,
+        then: fn(&Self),
+    ) -> Arc<Signal<Result<(), Error>>> {
+        let stopped = Arc::new(Signal::default());
+        let signal = Arc::clone(&stopped);
+        let shared = Arc::clone(self);
+        let stop = move || {
+            signal.set(shared.stop(timeout));
+            then(&shared);
+        };
+        if std::thread::Builder::new().name("corelog-close".into()).spawn(stop.clone()).is_err() {
+            stop();
+        }
+        stopped
+    }
+
+    fn log_untold_failures(&self) {
+        if let Err(failures) = self.failures.tell(&mut self.failures.told()) {
+            report_at_drop(failures);
+        }
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        let timeout = self.close_timeout;
+        if !*self.is_async.get_mut() && !self.shared.is_io_thread() {
+            // A member that could not commit only causes repetitions.
+            _ = self.shared.stop(timeout);
+            return self.shared.log_untold_failures();
+        }
+
+        // The process may end before the other thread can report anything.
+        let records = self.shared.lock().engine.records_in_flight();
+        if records > 0 {
+            report_at_drop(format_args!(
+                "{records} records are still in flight, and are lost if the process ends now"
+            ));
+        }
+        self.shared.log_untold_failures();
+        self.shared.stop_in_background(timeout, Shared::log_untold_failures);
+    }
+}

@@ -1,0 +1,118 @@
+//! [`Failures`]: counts the failed records whose result the application has not received, for `flush` and `close`.
+//!
+//! A failure is *new* until its handle returns it, or until a flush does. A flush makes it *reported*. Each producer also
+//! remembers the reported failures as of its own last flush. So if two parts of a program share a client, the flush of one
+//! never hides a failure from the other.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::{Error, FailedRecords};
+
+type ByTopic = BTreeMap<Arc<str>, FailedRecords>;
+
+/// The failures of one client. Its lock is the last one that a thread takes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Failures(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    new: ByTopic,
+    reported: ReportedTotals,
+    /// Number of times that the new failures have become reported ones.
+    round: u64,
+}
+
+/// The sums of all reported failures at one moment.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ReportedTotals(Arc<ByTopic>);
+
+/// The error of some records, as their handles keep it.
+#[derive(Clone, Debug)]
+pub(super) struct Failure {
+    error: Error,
+    topic: Arc<str>,
+    round: u64,
+    failures: Failures,
+}
+
+impl Failures {
+    /// Counts failed records as new.
+    pub(super) fn add(&self, topic: &Arc<str>, error: Error, count: u64) -> Failure {
+        let mut state = self.lock();
+        if count > 0 {
+            *count_of(entry(&mut state.new, topic, &error), &error) += count;
+        }
+        Failure { error, topic: Arc::clone(topic), round: state.round, failures: self.clone() }
+    }
+
+    pub(super) fn has_new(&self, topic: &str) -> bool {
+        self.lock().new.contains_key(topic)
+    }
+
+    pub(super) fn reported(&self) -> ReportedTotals {
+        self.lock().reported.clone()
+    }
+
+    /// Returns the new failures, and those that were reported after `seen`. Advances `seen`.
+    pub(super) fn report_since(&self, seen: &mut ReportedTotals) -> Result<(), Error> {
+        let mut state = self.lock();
+        state.round += 1;
+        for (topic, new) in std::mem::take(&mut state.new) {
+            let sum = entry(Arc::make_mut(&mut state.reported.0), &topic, &new.cause);
+            sum.not_stored += new.not_stored;
+            sum.unknown += new.unknown;
+        }
+        let before = std::mem::replace(seen, state.reported.clone());
+        drop(state);
+
+        let mut unseen = Vec::new();
+        for (topic, sum) in seen.0.iter() {
+            let before = before.0.get(topic);
+            let not_stored = sum.not_stored - before.map_or(0, |before| before.not_stored);
+            let unknown = sum.unknown - before.map_or(0, |before| before.unknown);
+            if not_stored + unknown > 0 {
+                unseen.push(FailedRecords { not_stored, unknown, ..sum.clone() });
+            }
+        }
+        if unseen.is_empty() { Ok(()) } else { Err(Error::RecordsFailed(unseen)) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Failure {
+    /// Returns the error of one record to the application. No later flush counts that record, unless one has already.
+    pub(super) fn receive(self) -> Error {
+        let mut state = self.failures.lock();
+        if state.round == self.round
+            && let Some(new) = state.new.get_mut(&self.topic)
+        {
+            let count = count_of(new, &self.error);
+            *count = count.saturating_sub(1);
+            if new.not_stored + new.unknown == 0 {
+                state.new.remove(&self.topic);
+            }
+        }
+        self.error
+    }
+}
+
+/// Returns the counts of a topic, whose latest cause is now this one.
+fn entry<'a>(all: &'a mut ByTopic, topic: &Arc<str>, cause: &Error) -> &'a mut FailedRecords {
+    let empty = || FailedRecords {
+        topic: Arc::clone(topic),
+        not_stored: 0,
+        unknown: 0,
+        cause: cause.clone(),
+    };
+    all.entry(Arc::clone(topic))
+        .and_modify(|failed| failed.cause = cause.clone())
+        .or_insert_with(empty)
+}
+
+fn count_of<'a>(failed: &'a mut FailedRecords, error: &Error) -> &'a mut u64 {
+    if error.is_definite() { &mut failed.not_stored } else { &mut failed.unknown }
+}
