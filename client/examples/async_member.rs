@@ -11,7 +11,10 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
             tokio::select! {
                 _ = &mut shutdown => return Ok(member.close().await?),
                 order = member.recv() => match order {
-                    Ok(order) => println!("mailed {}", String::from_utf8_lossy(order.value().unwrap_or_default())),
+                    Ok(order) => {
+                        println!("mailed {}", String::from_utf8_lossy(order.value().unwrap_or_default()));
+                        order.done();
+                    }
                     Err(failure) if matches!(failure.error, corelog::Error::Unreachable { .. }) => {
                         eprintln!("still trying: {failure}")
                     }

@@ -11,15 +11,22 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     client.admin().create_topic_if_missing("orders", 8)?;
     for group in ["billing", "shipping"] {
         let mut member = client.join(GroupConfig::new(group, ["orders"]))?;
-        std::thread::spawn(move || member.iter_blocking().for_each(|order| show(group, order)));
+        std::thread::spawn(move || {
+            for order in member.iter_blocking() {
+                show(group, order.as_deref());
+                if let Ok(order) = order {
+                    order.done();
+                }
+            }
+        });
     }
     let mut dashboard = client.consumer();
     dashboard.subscribe("orders", Position::Beginning);
-    dashboard.records().for_each(|order| show("dashboard", order));
+    dashboard.records().for_each(|order| show("dashboard", order.as_ref()));
     Ok(())
 }
 
-fn show(reader: &str, order: Result<ConsumedRecord, impl Display>) {
+fn show(reader: &str, order: Result<&ConsumedRecord, impl Display>) {
     match order {
         Ok(order) => println!("{reader}: {}", order.value().unwrap_or_default().escape_ascii()),
         Err(error) => eprintln!("{reader}: {error}"),

@@ -9,8 +9,9 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     client.admin().create_topic_if_missing("orders", 8)?;
     let mut worker = client.join(GroupConfig::new("packers", ["orders"]))?;
     for order in worker.iter_blocking() {
-        // The order counts as processed when the loop asks for the next one.
-        println!("packed {}", String::from_utf8_lossy(order?.value().unwrap_or_default()));
+        let order = order?;
+        println!("packed {}", String::from_utf8_lossy(order.value().unwrap_or_default()));
+        order.done();
     }
     Ok(())
 }

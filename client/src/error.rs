@@ -53,6 +53,14 @@ pub enum Error {
     /// The member of a group does not own this partition, or no longer.
     #[error("partition {partition} of topic {topic:?} is not assigned to this member")]
     NotAssigned { topic: Arc<str>, partition: u32 },
+    /// A record of a group was dropped before it was [done](crate::group::Received::done). The partition is not committed
+    /// beyond it, so the next owner gets it again. [`rewind_to_committed`](crate::group::Membership::rewind_to_committed)
+    /// returns it to this member.
+    #[error(
+        "offset {offset} in partition {partition} of topic {topic:?} was dropped without `done()`, so commits stop there: \
+         call `done()` on each finished record; rewind or restart to get this one again"
+    )]
+    NotDone { topic: Arc<str>, partition: u32, offset: Offset },
     /// The answer to a job changed nothing, because its lease had ended.
     #[error(
         "the lease on offset {offset} in partition {partition} of topic {topic:?} has ended: {cause}"

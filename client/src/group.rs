@@ -10,7 +10,8 @@ pub use corelog_protocol::message::{
 
 pub use crate::engine::{Commits, GroupConfig, GroupError, Rebalance, TopicPartition};
 pub use crate::thread::{
-    Completion, GroupConsumer, Lag, Membership, PartitionLag, RankedGroup, Reset, ResetTo,
+    Completion, GroupBatch, GroupConsumer, GroupRecord, Lag, Membership, PartitionLag, RankedGroup,
+    Received, Reset, ResetTo,
 };
 
 /// Names the kind of a group, from its [`GroupSummary::protocol_type`]. The coordinator assigns the partitions of an

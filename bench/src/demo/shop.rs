@@ -169,8 +169,10 @@ fn address(customer: u64, order: u64) -> String {
 /// A member of the group `billing`: charges each order, and queues its receipt.
 fn bill(client: &Client, interrupt: &Interrupt) -> Result<()> {
     let commits = Commits::Every(Duration::from_secs(1));
-    let mut member =
-        client.join(GroupConfig { commits, ..GroupConfig::new("billing", [ORDERS]) })?;
+    let mut member = client.join(GroupConfig {
+        commits,
+        ..GroupConfig::new("billing", [ORDERS]).assume_done_on_next_recv()
+    })?;
     let (producer, mut random) = (client.producer(), Random::new(corelog_rig::unix_nanos()));
     while !interrupt.is_raised() {
         let Some(record) = member.recv_blocking(LOOK_INTERVAL)? else { continue };
@@ -198,7 +200,8 @@ fn bill(client: &Client, interrupt: &Interrupt) -> Result<()> {
 
 /// The member of the group `analytics`: reads for two seconds, and pauses.
 fn analyze(client: &Client, interrupt: &Interrupt) -> Result<()> {
-    let mut member = client.join(GroupConfig::new("analytics", [PAGE_VIEWS]))?;
+    let mut member =
+        client.join(GroupConfig::new("analytics", [PAGE_VIEWS]).assume_done_on_next_recv())?;
     while !interrupt.is_raised() {
         let begin = Instant::now();
         while begin.elapsed() < Duration::from_secs(2) && !interrupt.is_raised() {

@@ -35,7 +35,8 @@ fn produce(address: SocketAddr, topic: String) -> Result<Operation> {
 
 fn read_in_group(address: SocketAddr, topic: String) -> Result<Operation> {
     let client = connect(address, CLIENT_ID)?;
-    let mut member = client.join(GroupConfig::new(&topic, [topic.as_str()]))?;
+    let mut member =
+        client.join(GroupConfig::new(&topic, [topic.as_str()]).assume_done_on_next_recv())?;
     Ok(Box::new(move |number| {
         send(&client, &topic, number)?;
         let duplicates = receive_until(number, || {

@@ -375,7 +375,8 @@ fn group_is_stuck_while_a_member_keeps_revoked_partitions() {
     let (mut operator, mut brokers) = (Operator::new(), prepared::<1>());
     brokers[0].set("GROUPS_SESSION_TIMEOUT_MS", 4_000).set("GROUPS_HEARTBEAT_INTERVAL_MS", 300);
     let client = start(&mut brokers);
-    let join = || client.join(GroupConfig::new("billing", ["orders"])).unwrap();
+    let join =
+        || client.join(GroupConfig::new("billing", ["orders"]).assume_done_on_next_recv()).unwrap();
     let mut blocked = join();
     blocked.recv_blocking(PATIENCE).unwrap().unwrap();
     let mut second = join();
@@ -394,8 +395,10 @@ fn group_that_stalls_at_a_record_or_has_lost_records_is_named() {
     for _ in 0..3 {
         client.producer().send(&Record::to("t")).unwrap().wait().unwrap();
     }
-    let config =
-        GroupConfig { processing_max: Duration::from_secs(1), ..GroupConfig::new("g", ["t"]) };
+    let config = GroupConfig {
+        processing_max: Duration::from_secs(1),
+        ..GroupConfig::new("g", ["t"]).assume_done_on_next_recv()
+    };
     let stalled = [(); 2].map(|()| {
         let mut member = client.join(config.clone()).unwrap();
         member.recv_blocking(PATIENCE).unwrap().unwrap();

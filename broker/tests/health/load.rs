@@ -12,8 +12,12 @@ use corelog::{Client, Record};
 pub fn start(client: &Client) -> Sender<()> {
     client.admin().create_topic("mails", 1).unwrap();
     let commits = Commits::Every(Duration::from_secs(3));
-    let mut member =
-        client.join(GroupConfig { commits, ..GroupConfig::new("billing", ["orders"]) }).unwrap();
+    let mut member = client
+        .join(GroupConfig {
+            commits,
+            ..GroupConfig::new("billing", ["orders"]).assume_done_on_next_recv()
+        })
+        .unwrap();
     let mut worker = client.queue(QueueConfig::new("mails")).unwrap();
     let (producer, (stop, stopped)) = (client.producer(), mpsc::channel());
     std::thread::spawn(move || {

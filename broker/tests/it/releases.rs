@@ -68,7 +68,8 @@ fn write_state(client: &Client) {
     admin.create_topic_with("prices", TopicSettings::compacted(1)).unwrap();
     ["1", "2"].iter().for_each(|value| send(Record::to("prices").key("pear").value(value)));
 
-    let mut member = client.join(GroupConfig::new("shop", ["orders"])).unwrap();
+    let mut member =
+        client.join(GroupConfig::new("shop", ["orders"]).assume_done_on_next_recv()).unwrap();
     member.recv_blocking(PATIENCE).unwrap().expect("b");
     member.close().wait().unwrap();
 
@@ -95,7 +96,8 @@ fn check_state(client: &Client) {
     assert_eq!(values(client, "orders"), ["b", "c", "d", "e"]);
     assert_eq!(values(client, "prices").last().unwrap(), "2");
     assert_eq!(values(client, "jobs.dead"), ["rejected"]);
-    let mut member = client.join(GroupConfig::new("shop", ["orders"])).unwrap();
+    let mut member =
+        client.join(GroupConfig::new("shop", ["orders"]).assume_done_on_next_recv()).unwrap();
     assert_eq!(member.recv_blocking(PATIENCE).unwrap().unwrap().value(), Some(&b"c"[..]));
     let mut worker = client.queue(QueueConfig::named("jobs", "default")).unwrap();
     let job = worker.recv_blocking(PATIENCE).unwrap().unwrap();

@@ -67,7 +67,9 @@ pub(crate) use consumer::unpacking::{Unpacked, Unpacking};
 use corelog_protocol::ids::Offset;
 use corelog_protocol::random::Random;
 pub(crate) use group::{Claim, ClaimEnd};
-pub use group::{Commits, GroupConfig, GroupError, GroupEvent, Member, Rebalance, TopicPartition};
+pub use group::{
+    Commits, GroupConfig, GroupError, GroupEvent, Hold, Member, Rebalance, TopicPartition,
+};
 use producer::objective::Objective;
 pub(crate) use producer::produce::INVALID_DELAY;
 use producer::produce::{Producer, Sendable};

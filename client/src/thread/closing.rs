@@ -50,10 +50,10 @@ impl AsyncClient {
     /// As for [`Client::close_within`].
     pub async fn close_within(self, timeout: Duration) -> Result<(), Error> {
         let shared = &self.client.inner.shared;
-        let mut seen = shared.failures.told();
+        let mut seen = shared.failures.reported();
         let stopped = shared.stop_in_background(timeout, |_| {});
         let outcome = poll_fn(|context| stopped.poll(context)).await;
-        shared.failures.tell(&mut seen).and(outcome)
+        shared.failures.report_since(&mut seen).and(outcome)
     }
 }
 
@@ -64,6 +64,11 @@ impl Shared {
             return None;
         }
         let signal = Arc::new(Signal::default());
+        if self.stopped.is_set() {
+            signal.set(());
+            return Some(signal);
+        }
+
         let mut step = self.step();
         let core = &mut *step.core;
         let flush = core.engine.flush(step.now, &mut core.effects);
@@ -77,9 +82,9 @@ impl Shared {
 
     fn close(&self, timeout: Duration) -> Result<(), Error> {
         self.check_may_block()?;
-        let mut seen = self.failures.told();
+        let mut seen = self.failures.reported();
         let outcome = self.stop(timeout);
-        self.failures.tell(&mut seen).and(outcome)
+        self.failures.report_since(&mut seen).and(outcome)
     }
 
     /// Finishes the work in progress, and ends the IO thread. The error is that of a member or a worker.
@@ -138,8 +143,8 @@ impl Shared {
         stopped
     }
 
-    fn log_untold_failures(&self) {
-        if let Err(failures) = self.failures.tell(&mut self.failures.told()) {
+    fn log_unreported_failures(&self) {
+        if let Err(failures) = self.failures.report_since(&mut self.failures.reported()) {
             report_at_drop(failures);
         }
     }
@@ -151,7 +156,7 @@ impl Drop for Inner {
         if !*self.is_async.get_mut() && !self.shared.is_io_thread() {
             // A member that could not commit only causes repetitions.
             _ = self.shared.stop(timeout);
-            return self.shared.log_untold_failures();
+            return self.shared.log_unreported_failures();
         }
 
         // The process may end before the other thread can report anything.
@@ -161,7 +166,7 @@ impl Drop for Inner {
                 "{records} records are still in flight, and are lost if the process ends now"
             ));
         }
-        self.shared.log_untold_failures();
-        self.shared.stop_in_background(timeout, Shared::log_untold_failures);
+        self.shared.log_unreported_failures();
+        self.shared.stop_in_background(timeout, Shared::log_unreported_failures);
     }
 }

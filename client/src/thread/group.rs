@@ -9,17 +9,19 @@ use std::time::{Duration, Instant};
 
 use super::completion::Completion;
 use super::delivery::Token;
+use super::received::{GroupBatch, GroupRecord, Received};
 use super::signal::Signal;
 use super::unpacker::Unpacker;
 use super::{Client, Inner};
 use crate::engine::{
     ConsumerId, GroupConfig, GroupError, GroupEvent, Member, Rebalance, RequestId, TopicPartition,
 };
-use crate::{ConsumedRecord, Error, FetchedBatch, Offset, Position};
+use crate::{Error, Offset, Position};
 
 /// Reads a share of the partitions of its group, from the group's committed offsets on.
 ///
-/// Every record is processed at least once: after a crash, the records since the last commit are returned again. The
+/// Every record is processed at least once, since commits cover only records that are [done](Received::done). They may
+/// finish in any order and on any thread. After a crash, the records since the last commit are returned again. The
 /// client's IO thread sends the heartbeats. Commits, seeks and pauses are methods of [`Membership`], to which the
 /// consumer dereferences.
 ///
@@ -28,14 +30,15 @@ use crate::{ConsumedRecord, Error, FetchedBatch, Offset, Position};
 /// # let client = Client::builder().address("127.0.0.1:7420").connect()?;
 /// let mut consumer = client.join(GroupConfig::new("billing", ["orders"]))?;
 /// for record in consumer.iter_blocking() {
-///     println!("{:?}", record?.value());
+///     let record = record?;
+///     println!("{:?}", record.value());
+///     record.done();
 /// }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// Async code calls [`recv`](Self::recv), or uses the consumer as a `futures_core::Stream`. Dropping the consumer leaves
-/// the group in the background. The last record then does not count as processed, since it may be the reason for the
-/// drop. [`close`](Self::close) counts it.
+/// Async code calls [`recv`](Self::recv), or uses the consumer as a `futures_core::Stream`. Dropping the consumer commits
+/// and leaves the group in the background. [`close`](Self::close) tells the outcome.
 pub struct GroupConsumer {
     membership: Membership,
     group: Arc<str>,
@@ -95,16 +98,17 @@ impl GroupConsumer {
         self
     }
 
-    /// Counts the previous record or batch as processed, and waits for the next record. Canceling loses no record.
+    /// Waits for the next record. Canceling loses no record.
     ///
     /// # Errors
     /// The consumer stays usable after each of these:
     /// - [`Error::UnknownTopic`], once for a listed topic that does not exist. It is read as soon as it does.
+    /// - [`Error::NotDone`], once for a partition: a record was dropped, and automatic commits stop before it.
     /// - [`Error::RecordsLost`]: retention or a trim was faster than the group.
     /// - Another error of one partition, a refusal by the coordinator, or a minute without contact to it.
     ///
     /// A refusal with `FencedInstance` is final, and every later call returns it: a successor has the instance id.
-    pub async fn recv(&mut self) -> Result<ConsumedRecord, GroupError> {
+    pub async fn recv(&mut self) -> Result<GroupRecord, GroupError> {
         poll_fn(|context| self.poll(context, |member| member.next_record())).await
     }
 
@@ -112,7 +116,7 @@ impl GroupConsumer {
     ///
     /// # Errors
     /// As for [`recv`](Self::recv).
-    pub async fn recv_batch(&mut self) -> Result<FetchedBatch, GroupError> {
+    pub async fn recv_batch(&mut self) -> Result<GroupBatch, GroupError> {
         poll_fn(|context| self.poll(context, |member| member.next_batch())).await
     }
 
@@ -120,10 +124,7 @@ impl GroupConsumer {
     ///
     /// # Errors
     /// As for [`recv`](Self::recv).
-    pub fn recv_blocking(
-        &mut self,
-        timeout: Duration,
-    ) -> Result<Option<ConsumedRecord>, GroupError> {
+    pub fn recv_blocking(&mut self, timeout: Duration) -> Result<Option<GroupRecord>, GroupError> {
         let shared = Arc::clone(&self.membership.inner.shared);
         let waited = shared.block_until(Instant::now().checked_add(timeout), self.recv());
         waited.map_err(|error| self.error(error))?.transpose()
@@ -136,14 +137,14 @@ impl GroupConsumer {
     pub fn recv_batch_blocking(
         &mut self,
         timeout: Duration,
-    ) -> Result<Option<FetchedBatch>, GroupError> {
+    ) -> Result<Option<GroupBatch>, GroupError> {
         let shared = Arc::clone(&self.membership.inner.shared);
         let waited = shared.block_until(Instant::now().checked_add(timeout), self.recv_batch());
         waited.map_err(|error| self.error(error))?.transpose()
     }
 
     /// An iterator that blocks for each record. It ends only when the client is closed.
-    pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<ConsumedRecord, GroupError>> {
+    pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<GroupRecord, GroupError>> {
         std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose().and_then(unless_closed))
     }
 
@@ -166,10 +167,16 @@ impl GroupConsumer {
         self.begin(|member| member.leave_within(timeout))
     }
 
-    fn poll<D>(&mut self, context: &mut Context<'_>, next: Next<D>) -> Poll<Result<D, GroupError>> {
+    fn poll<D>(
+        &mut self,
+        context: &mut Context<'_>,
+        next: Next<D>,
+    ) -> Poll<Result<Received<D>, GroupError>> {
         loop {
-            match self.act(next) {
-                Some(Some(GroupEvent::Data(data))) => return Poll::Ready(Ok(data)),
+            match self.act(|member| Some(next(member)?.map(|content| (content, member.hold())))) {
+                Some(Some(GroupEvent::Data((content, hold)))) => {
+                    return Poll::Ready(Ok(Received::new(content, hold, &self.membership)));
+                }
                 Some(Some(GroupEvent::Error(error))) => return Poll::Ready(Err(error)),
                 Some(Some(GroupEvent::Rebalance(change))) => {
                     (self.listener)(&self.membership, &change)
@@ -187,14 +194,15 @@ impl GroupConsumer {
 }
 
 impl Membership {
-    /// Commits all records that were returned so far.
+    /// Commits each partition up to its first record that is not [done](Received::done). The completion fails with
+    /// [`Error::NotDone`] if such a record was dropped.
     pub fn commit(&self) -> Completion {
         self.begin(|member| member.commit())
     }
 
     /// Commits one partition up to `offset`, the next record to process, with a text of up to 4 KiB. An offset below the
     /// committed one changes nothing: only [`Admin::reset_group`](crate::Admin::reset_group) goes back. An offset beyond
-    /// the partition's end fails with [`Error::OffsetOutOfRange`].
+    /// the partition's end fails with [`Error::OffsetOutOfRange`]. This call also covers records that are not done.
     pub fn commit_offset(
         &self,
         topic: &str,
@@ -247,7 +255,7 @@ impl Membership {
         self.act(|member| member.pause(topic, partition, false)).ok_or(Error::Closed)?
     }
 
-    /// Continues each partition at its committed offset, so that the records of an aborted transaction are returned again.
+    /// Continues each partition at its committed offset, so that dropped records and those of an aborted transaction are returned again.
     ///
     /// If the outcome of the last commit is unknown, the member joins its group again. It then gets its partitions with
     /// the true offsets, once that transaction has ended.
@@ -278,10 +286,10 @@ impl std::ops::Deref for GroupConsumer {
     }
 }
 
-/// An endless stream of records. Each poll counts the previous record as processed, so adapters that read ahead need
-/// [`Commits::Manual`](crate::group::Commits::Manual).
+/// A stream of records, which ends only when the client is closed. Any adapter is safe, also one that reads ahead.
+/// But a transaction commits every returned record. With transactions or `assume_done_on_next_recv`, use a plain loop.
 impl futures_core::Stream for GroupConsumer {
-    type Item = Result<ConsumedRecord, GroupError>;
+    type Item = Result<GroupRecord, GroupError>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.get_mut().poll(context, |member| member.next_record()).map(unless_closed)

@@ -323,10 +323,10 @@ impl Producer for Sender {
     fn send(&mut self, message: &Message<'_>) -> Result<(), Failure> {
         let &Message { id, partition, key, level, .. } = message;
         let topic = &self.topics.names[message.topic as usize];
-        let record = Sending::to(topic).value(message.value).level(level).stages();
-        self.producer
-            .send(&Sending { key, partition, ..record }, tag_of(id))
-            .map_err(|error| failure(&error))
+        let mut record = Sending::to(topic).value(message.value).level(level).stages();
+        record.key = key;
+        record.partition = partition;
+        self.producer.send(&record, tag_of(id)).map_err(|error| failure(&error))
     }
 }
 
@@ -383,6 +383,7 @@ impl Reader for Member {
             let (offset, key, value) = (record.offset.0, record.key, record.value);
             take(Record { topic, partition: batch.partition, offset, key, value });
         }
+        batch.done();
         Ok(())
     }
 }

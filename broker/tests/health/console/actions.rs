@@ -177,7 +177,7 @@ impl Actor<'_> {
         let config = GroupConfig {
             instance: Some(ATTACK.into()),
             session_timeout,
-            ..GroupConfig::new(ATTACK, [topic])
+            ..GroupConfig::new(ATTACK, [topic]).assume_done_on_next_recv()
         };
         let mut member = other.join(config).unwrap();
         member.recv_blocking(PATIENCE).unwrap().unwrap();

@@ -55,7 +55,7 @@ impl Host {
 
     /// A member of the group `g` on `t`, and its rebalances.
     fn join(&self, adjust: impl FnOnce(&mut GroupConfig)) -> (GroupConsumer, Receiver<Rebalance>) {
-        let mut config = GroupConfig::new("g", ["t"]);
+        let mut config = GroupConfig::new("g", ["t"]).assume_done_on_next_recv();
         adjust(&mut config);
         let (sender, changes) = channel();
         let member = self.client.join(config).unwrap();
@@ -161,7 +161,8 @@ fn stalled_member_loses_its_partition_and_cannot_commit() {
 fn pattern_follows_new_and_recreated_topics() {
     let Some(host) = Host::start(1) else { return };
     host.send("t", 0, 1);
-    let mut member = host.client.join(GroupConfig::matching("g", ".{2,}")).unwrap();
+    let mut member =
+        host.client.join(GroupConfig::matching("g", ".{2,}").assume_done_on_next_recv()).unwrap();
     for _ in 0..2 {
         host.admin().create_topic("new", 1).unwrap();
         host.send("new", 0, 1);
@@ -170,7 +171,8 @@ fn pattern_follows_new_and_recreated_topics() {
         host.admin().delete_topic("new").unwrap();
         until(|| idle(&mut member) == 0);
     }
-    let mut invalid = host.client.join(GroupConfig::matching("g", "(")).unwrap();
+    let mut invalid =
+        host.client.join(GroupConfig::matching("g", "(").assume_done_on_next_recv()).unwrap();
     assert_eq!(
         refusal(invalid.recv_blocking(PATIENCE).map_err(|it| it.error)),
         ErrorCode::InvalidConfig
@@ -192,7 +194,10 @@ fn group_that_starts_at_the_end_remembers_that_position() {
 fn group_that_starts_at_the_end_reads_later_partitions_and_topics_from_their_beginning() {
     let Some(host) = Host::start(1) else { return };
     host.send("t", 0, 3);
-    let config = GroupConfig { start: Position::End, ..GroupConfig::matching("g", "t|later") };
+    let config = GroupConfig {
+        start: Position::End,
+        ..GroupConfig::matching("g", "t|later").assume_done_on_next_recv()
+    };
     let first = host.client.join(config.clone()).unwrap();
     until(|| !first.assignment().is_empty() && host.committed() == [3]);
     first.close().wait().unwrap();
@@ -251,7 +256,10 @@ fn trimmed_records_are_an_error_once_and_stay_counted() {
 #[test]
 fn member_reports_a_missing_topic_and_reads_the_topic_after_its_creation() {
     let Some(host) = Host::start(1) else { return };
-    let mut member = host.client.join(GroupConfig::new("g", ["t", "ordres"])).unwrap();
+    let mut member = host
+        .client
+        .join(GroupConfig::new("g", ["t", "ordres"]).assume_done_on_next_recv())
+        .unwrap();
     let error = member.recv_blocking(PATIENCE).unwrap_err().error;
     assert_eq!(error, Error::UnknownTopic("ordres".into()));
     assert_eq!(host.admin().describe_group("g").unwrap().missing_topics, ["ordres"]);

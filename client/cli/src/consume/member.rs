@@ -152,7 +152,7 @@ fn join(
     group: &str,
     json: bool,
 ) -> Result<GroupConsumer, Error> {
-    let mut config = GroupConfig::new(group, [&command.topic]);
+    let mut config = GroupConfig::new(group, [&command.topic]).assume_done_on_next_recv();
     (config.start, config.commits) = (command.from.position(), Commits::Manual);
     config.consumer.rack.clone_from(&command.rack);
     config.consumer.isolation = command.isolation();

@@ -6,7 +6,7 @@ use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{CommittedOffset, GroupCommit};
 
 use super::Commits;
-use super::member::{InProgress, Member};
+use super::member::{InProgress, Member, Owned};
 use crate::Error;
 use crate::engine::step::time::nanos;
 use crate::engine::{
@@ -67,14 +67,16 @@ pub(super) struct SentCommit {
 }
 
 impl<T> Member<'_, T> {
-    /// Commits all records that were returned so far. [`Effect::Answered`] follows.
+    /// Commits all records that were returned so far, up to the first unfinished one of each partition. [`Effect::Answered`] follows.
     pub fn commit(&mut self) -> RequestId {
         if let InProgress::Records(..) = self.state.in_progress {
             self.state.in_progress = InProgress::Nothing;
         }
         self.want_processed();
         let call = self.cx.requests.next_id();
-        self.await_commits(call, self.unreported_loss().map_or(Ok(()), Err));
+        let failure =
+            self.unreported_loss().or_else(|| self.state.owned.values().find_map(Owned::not_done));
+        self.await_commits(call, failure.map_or(Ok(()), Err));
         call
     }
 
@@ -183,6 +185,7 @@ impl<T> Member<'_, T> {
                 InProgress::Records(of, first) if of == reader => first,
                 _ => owned.position(self.consumers, reader)?,
             };
+            let offset = offset.min(owned.first_unfinished().unwrap_or(offset));
             (Some(offset) > owned.highest_commit()).then_some((reader, offset))
         });
         for (reader, offset) in processed.collect::<Vec<_>>() {

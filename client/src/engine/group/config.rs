@@ -31,6 +31,8 @@ pub struct GroupConfig {
     pub start: Position,
     /// When offsets are committed. Default: automatically, every 5 s.
     pub commits: Commits,
+    /// See [`assume_done_on_next_recv`](Self::assume_done_on_next_recv). Default false.
+    pub assumes_done_on_next_recv: bool,
     /// Maximum time until the application asks for the next record. A slower member then leaves its group, and joins again
     /// when it asks. Kafka calls this `max.poll.interval.ms`. Default 5 minutes.
     pub processing_max: Duration,
@@ -50,10 +52,10 @@ pub struct GroupConfig {
 /// When a member commits its offsets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Commits {
-    /// At this interval, before a partition is released, and when the member leaves. Only processed records are covered:
-    /// a record or batch counts as processed when the application asks for the next one.
+    /// At this interval, before a partition is released, and when the member leaves. Each partition is committed up to its
+    /// first record that is not [done](crate::group::Received::done).
     Every(Duration),
-    /// Only when the application says so. Needed if it works on several records at once.
+    /// Only when the application says so. Transactions need this.
     Manual,
 }
 
@@ -67,6 +69,7 @@ impl GroupConfig {
             instance: None,
             start: Position::Beginning,
             commits: Commits::Every(Duration::from_secs(5)),
+            assumes_done_on_next_recv: false,
             processing_max: Duration::from_secs(300),
             session_timeout: None,
             reconnect_grace: None,
@@ -80,5 +83,15 @@ impl GroupConfig {
         let mut config = Self::new(group, None::<String>);
         pattern.clone_into(&mut config.subscription.pattern);
         config
+    }
+
+    /// Counts a record as done as soon as the application asks for the next one, or closes the member, as Kafka's clients do.
+    ///
+    /// That spares a plain loop its call of `done`. But it **skips records** if the application works on several at a
+    /// time, passes them to other tasks, or goes on after one has failed.
+    #[must_use]
+    pub fn assume_done_on_next_recv(mut self) -> Self {
+        self.assumes_done_on_next_recv = true;
+        self
     }
 }

@@ -10,8 +10,10 @@ use super::commits::{Committer, Wanted};
 use super::missing_topics::MissingTopics;
 use super::positions::Beginning;
 use super::session::{Life, Session};
+use super::unfinished::Unfinished;
 use super::{
-    ConsumedRecord, FetchedBatch, GroupConfig, GroupError, GroupEvent, Rebalance, TopicPartition,
+    Commits, ConsumedRecord, FetchedBatch, GroupConfig, GroupError, GroupEvent, Rebalance,
+    TopicPartition,
 };
 use crate::engine::cluster::context::Context;
 use crate::engine::consumer::consumers::{Consumers, Taken};
@@ -19,6 +21,9 @@ use crate::engine::{
     AssignmentId, BatchRecords, ConsumerId, Effect, Effects, Fetched, Monotonic, Position,
 };
 use crate::{Error, ErrorCode, Refusal};
+
+/// A revoked partition waits so long for the records that the application holds, ns. It may hold them until more come.
+const FINISHING_NANOS_MAX: u64 = 5_000_000_000;
 
 const FENCED: &str =
     "a newer member has taken over this instance id: stop this one, or give each its own id";
@@ -42,7 +47,7 @@ pub(crate) struct MemberState {
 }
 
 /// The last event that the application got. Its next call finishes it.
-#[derive(Debug, Default)]
+#[derive(PartialEq, Eq, Debug, Default)]
 pub(super) enum InProgress {
     #[default]
     Nothing,
@@ -64,6 +69,7 @@ pub(super) struct Owned {
     before_seek: Option<Offset>,
     /// The records that the application has got since the assignment or the last rewind.
     pub delivered: Option<Delivered>,
+    pub unfinished: Unfinished,
     pub committed: Option<Offset>,
     pub wanted: Option<Wanted>,
     /// The start is the group's first position in the partition, and is committed as soon as it is resolved.
@@ -80,6 +86,8 @@ pub(super) enum Stage {
     Unknown,
     /// Waits until the application has handled the revocation.
     Revoking,
+    /// Waits for the records that the application holds, at most until this time.
+    Finishing(Monotonic),
     /// Waits for its last commit.
     Releasing,
 }
@@ -203,8 +211,10 @@ impl<T> Member<'_, T> {
         if let InProgress::Revocation(names) = std::mem::take(&mut self.state.in_progress) {
             let revoked = self.state.owned.values_mut().filter(|it| it.stage == Stage::Revoking);
             let handled = revoked.filter(|it| names.binary_search(&it.name).is_ok());
-            handled.for_each(|it| it.stage = Stage::Releasing);
-            self.commit_automatically();
+            // Without automatic commits, waiting would commit nothing more.
+            let is_manual = self.state.config.commits == Commits::Manual;
+            let until = self.cx.now.after(if is_manual { 0 } else { FINISHING_NANOS_MAX });
+            handled.for_each(|owned| owned.stage = Stage::Finishing(until));
             self.advance();
         }
         if matches!(self.state.session.life, Life::Stalled(_)) {
@@ -370,6 +380,7 @@ impl<T> Member<'_, T> {
                     returned,
                     before_seek: None,
                     delivered: None,
+                    unfinished: Unfinished::default(),
                     committed,
                     wanted,
                     commits_start,

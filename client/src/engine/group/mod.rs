@@ -1,6 +1,6 @@
 //! Members of consumer groups. A member is a consumer whose partitions a coordinator assigns.
 //!
-//! `member` has the state and the application's side, `session` the heartbeats, `commits` the offsets, `positions` where reading
+//! `member` has the state and the application's side, `session` the heartbeats, `commits` the offsets, `unfinished` their limit, `positions` where reading
 //! starts and continues, `claims` the offsets that transactions commit, and `missing_topics` the topics that do not exist. Requests travel as
 //! admin requests about a partition of the internal topic, so they find the coordinator as any request finds a leader.
 
@@ -11,6 +11,7 @@ mod member;
 mod missing_topics;
 mod positions;
 mod session;
+mod unfinished;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,6 +21,7 @@ pub(crate) use claims::{Claim, ClaimEnd};
 pub use config::{Commits, GroupConfig};
 pub use member::Member;
 pub(super) use member::MemberState;
+pub use unfinished::Hold;
 
 use super::{ConsumedRecord, ConsumerId, FetchedBatch};
 use crate::Error;

@@ -174,6 +174,7 @@ impl<T> Member<'_, T> {
             return self.end(Err(Error::DeadlineExceeded { sent: true }));
         }
 
+        let releases_at = self.release_finished();
         let commits_at = self.advance_commits();
         if self.has_events() {
             self.state.busy_since.get_or_insert(now);
@@ -197,6 +198,7 @@ impl<T> Member<'_, T> {
             .into_iter()
             .chain(stalls_at)
             .chain(ends_at)
+            .chain(releases_at)
             .chain([session.heartbeat_at, session.not_before]);
         self.cx.retries.remove(&(session.wake_at, Retry::Member(self.id)));
         if let Some(at) = times.filter(|at| *at > now).min() {

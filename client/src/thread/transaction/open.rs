@@ -35,7 +35,7 @@ impl Transaction<'_> {
         self
     }
 
-    /// Commits all records that a group's consumer has returned so far, if the transaction commits. A later call replaces
+    /// Commits all records that a group's consumer has returned so far, done or not, if the transaction commits. A later call replaces
     /// this one. After any abort, call [`Membership::rewind_to_committed`] before the next transaction.
     ///
     /// The commit fails with [`TransactionError::Aborted`] in these cases:

@@ -47,7 +47,8 @@ enum Event {
 fn member() -> Result<()> {
     let Some(application) = Application::open()?.map(Arc::new) else { return Ok(()) };
     let commits = Commits::Every(Duration::from_secs(1));
-    let config = GroupConfig { commits, ..GroupConfig::new(GROUP, [TOPIC]) };
+    let config =
+        GroupConfig { commits, ..GroupConfig::new(GROUP, [TOPIC]).assume_done_on_next_recv() };
     let listener = Arc::clone(&application);
     let mut member = application.client.join(config)?.on_rebalance(move |_, change| {
         let event = match change {

@@ -1,0 +1,129 @@
+//! The records that the application has got and not finished. No commit passes the first of them in a partition.
+//!
+//! A record is *held* while the application has it, and then either *done* or *dropped*. A dropped record stays unfinished
+//! until it is returned again, or until the application commits a later offset by its number.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use corelog_protocol::ids::Offset;
+
+use super::member::{InProgress, Member, Owned, Stage};
+use super::{Commits, TopicPartition};
+use crate::Error;
+use crate::engine::{AssignmentId, Monotonic};
+
+/// The unfinished records of one partition.
+#[derive(Debug, Default)]
+pub(super) struct Unfinished {
+    /// The number of holds by their first offset. After a seek, a record may be held twice.
+    held: BTreeMap<Offset, u32>,
+    /// Covers all dropped records, so that any number of them takes no memory.
+    dropped: Option<Range<Offset>>,
+}
+
+/// A record or a batch that the application works on.
+#[derive(Debug)]
+pub struct Hold {
+    reader: AssignmentId,
+    offsets: Range<Offset>,
+}
+
+impl Owned {
+    pub(super) fn first_unfinished(&self) -> Option<Offset> {
+        self.first_held().into_iter().chain(self.dropped().map(|dropped| dropped.start)).min()
+    }
+
+    pub(super) fn first_held(&self) -> Option<Offset> {
+        self.unfinished.held.keys().next().copied()
+    }
+
+    /// The error for the first dropped record, if there is one.
+    pub(super) fn not_done(&self) -> Option<Error> {
+        let offset = self.dropped()?.start;
+        let TopicPartition { topic, partition } = self.name.clone();
+        Some(Error::NotDone { topic, partition, offset })
+    }
+
+    /// The dropped records that no commit covers.
+    fn dropped(&self) -> Option<Range<Offset>> {
+        let Range { start, end } = self.unfinished.dropped.clone()?;
+        let start = start.max(self.highest_commit().unwrap_or_default());
+        (start < end).then_some(start..end)
+    }
+}
+
+impl<T> Member<'_, T> {
+    /// Keeps the record or batch that was just returned from counting as processed, until [`Self::on_done`].
+    /// None if the member's config assumes that instead.
+    pub fn hold(&mut self) -> Option<Hold> {
+        let InProgress::Records(reader, first) = self.state.in_progress else { return None };
+        if self.state.config.assumes_done_on_next_recv {
+            return None;
+        }
+        let owned = self.state.owned.get_mut(&reader)?;
+        let end = owned.returned?;
+
+        // After a seek backwards, all dropped records come again.
+        owned.unfinished.dropped = owned.dropped().filter(|dropped| dropped.start < first);
+        *owned.unfinished.held.entry(first).or_default() += 1;
+        Some(Hold { reader, offsets: first..end })
+    }
+
+    /// The application has finished these records.
+    pub fn on_done(&mut self, hold: Hold) {
+        let Some(owned) = self.state.owned.get_mut(&hold.reader) else { return };
+        let first = hold.offsets.start;
+        if let Some(count @ 2..) = owned.unfinished.held.remove(&first) {
+            owned.unfinished.held.insert(first, count - 1);
+        }
+        if self.state.in_progress == InProgress::Records(hold.reader, first) {
+            self.state.in_progress = InProgress::Nothing;
+        }
+
+        if matches!(owned.stage, Stage::Finishing(_)) && owned.first_held().is_none() {
+            self.advance();
+        }
+    }
+
+    /// The application has given up these records.
+    pub fn on_dropped(&mut self, hold: Hold) {
+        let Some(owned) = self.state.owned.get_mut(&hold.reader) else { return };
+        let Range { start, end } = hold.offsets;
+        let earlier = owned.dropped();
+        owned.unfinished.dropped = Some(
+            earlier
+                .as_ref()
+                .map_or(start..end, |earlier| earlier.start.min(start)..earlier.end.max(end)),
+        );
+
+        // With manual commits, a transaction or `commit_offset` may be about to cover the records.
+        let is_automatic = self.state.config.commits != Commits::Manual;
+        if let Some(error) = owned.not_done().filter(|_| is_automatic && earlier.is_none()) {
+            let partition = owned.name.clone();
+            self.report(Some(partition), error);
+        }
+        self.on_done(hold);
+    }
+
+    /// Begins the last commit of the revoked partitions whose records are finished, or whose time for that is over.
+    /// Returns the next such time.
+    pub(super) fn release_finished(&mut self) -> Option<Monotonic> {
+        let mut next = None;
+        let mut has_released = false;
+        for owned in self.state.owned.values_mut() {
+            let Stage::Finishing(until) = owned.stage else { continue };
+            if owned.first_held().is_none() || until <= self.cx.now {
+                owned.stage = Stage::Releasing;
+                has_released = true;
+            } else {
+                next = Some(until.min(next.unwrap_or(until)));
+            }
+        }
+
+        if has_released {
+            self.commit_automatically();
+        }
+        next
+    }
+}

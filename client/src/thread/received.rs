@@ -1,0 +1,71 @@
+//! The records and batches of a group, which are committed only after the application has called them done.
+
+use std::ops::Deref;
+use std::sync::{Arc, Weak};
+
+use super::core::Shared;
+use super::delivery::Token;
+use super::group::Membership;
+use crate::engine::{ConsumerId, Hold, Member};
+use crate::{ConsumedRecord, FetchedBatch};
+
+/// A record of a group. It may move to another task or thread.
+pub type GroupRecord = Received<ConsumedRecord>;
+
+/// A batch of a group. Its records are done together.
+pub type GroupBatch = Received<FetchedBatch>;
+
+/// A record or a batch that a [`GroupConsumer`](super::GroupConsumer) has returned. It dereferences to its content.
+///
+/// Call [`done`](Self::done) when the work on it is complete. If it is dropped before, as by an error, a panic or a canceled
+/// task, the group gets it again after a restart or a rebalance. The member reports [`Error::NotDone`](crate::Error::NotDone).
+#[derive(Debug)]
+#[must_use = "call `done` after the work, or the group commits nothing from here on"]
+pub struct Received<D> {
+    content: D,
+    /// None once it is done, or if the member needs no such call.
+    hold: Option<Hold>,
+    member: ConsumerId,
+    client: Weak<Shared>,
+}
+
+impl<D> Received<D> {
+    pub(super) fn new(content: D, hold: Option<Hold>, membership: &Membership) -> Self {
+        Self {
+            content,
+            hold,
+            member: membership.id,
+            client: Arc::downgrade(&membership.inner.shared),
+        }
+    }
+
+    /// Lets the next commit cover this, once all earlier records of its partition are done too. Sends nothing, and does
+    /// not wait. Has no effect after the member has closed, or has lost the partition.
+    pub fn done(mut self) {
+        self.end(|member, hold| member.on_done(hold));
+    }
+
+    fn end(&mut self, report: fn(&mut Member<'_, Token>, Hold)) {
+        let Some(hold) = self.hold.take() else { return };
+        let Some(client) = self.client.upgrade() else { return };
+        let mut step = client.step();
+        let core = &mut *step.core;
+        // Another member may have this id by now. It ignores the hold, since ids of assignments are never reused.
+        core.engine.member(step.now, self.member, &mut core.effects, |member| report(member, hold));
+        step.finish();
+    }
+}
+
+impl<D> Deref for Received<D> {
+    type Target = D;
+
+    fn deref(&self) -> &D {
+        &self.content
+    }
+}
+
+impl<D> Drop for Received<D> {
+    fn drop(&mut self) {
+        self.end(|member, hold| member.on_dropped(hold));
+    }
+}
