@@ -164,14 +164,16 @@ impl Store {
                 self.add([line]);
                 // A new client gets a new certificate, which helps after a rotation of the key.
                 let is_disk_full = matches!(&error, Error::Refused(refusal) if refusal.code == ErrorCode::StorageFull);
-                self.client.take_if(|_| !is_disk_full);
+                if !is_disk_full {
+                    self.close_client();
+                }
                 self.pause(&error);
             }
         }
         // Two steps of a rotation later, the client could not connect any more.
         let key_version = self.keyring.key_version();
         if std::mem::replace(&mut self.key_version, key_version) != key_version {
-            self.client = None;
+            self.close_client();
         }
         let mut bytes = 0;
         while bytes < IN_FLIGHT_BYTES_MAX
@@ -200,12 +202,14 @@ impl Store {
         };
         let json = to_json(self.broker, line);
         let since_epoch = line.time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let record = Record {
-            partition: Some(0),
-            timestamp_ms: i64::try_from(since_epoch.as_millis()).ok(),
-            ..Record::to(AUDIT_TOPIC).value(&json)
-        };
+        let mut record = Record::to(AUDIT_TOPIC).value(&json).partition(0);
+        record.timestamp_ms = i64::try_from(since_epoch.as_millis()).ok();
         client.producer().try_send(&record).map_err(io::Error::other)
+    }
+
+    /// The failures of the client need no report: their lines are in the broker's log, and are sent again if there is time.
+    fn close_client(&mut self) {
+        _ = self.client.take().map(Client::close);
     }
 
     fn pause(&mut self, error: &dyn std::error::Error) {
@@ -213,6 +217,12 @@ impl Store {
             tracing::debug!(%error, "cannot store audit lines in {AUDIT_TOPIC}: trying again");
         }
         self.paused_until = Instant::now() + RETRY_PAUSE;
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.close_client();
     }
 }
 

@@ -107,11 +107,7 @@ fn write_authorities(key: &ClusterKey, profiles: &[PathBuf]) -> Result<(), Start
 pub(crate) fn create_key(folder: &Path, profile: &Path, config: &Config) -> Result<(), StartError> {
     let password = SecretString::from(URL_SAFE_NO_PAD.encode(random_bytes::<24>()));
     let key = ClusterKey::generate(FIRST_ADMIN, &password)?;
-    let tls = Tls {
-        authorities_pem: key.authorities_pem(),
-        server_name: key.server_name().to_owned(),
-        certificate: None,
-    };
+    let tls = Tls::new(key.authorities_pem(), key.server_name().to_owned());
     let (addresses, kafka_addresses) = config.bootstrap_addresses()?;
     let login = Login::password(FIRST_ADMIN, password);
     let failed = |error| StartError::Directory { path: folder.to_owned(), action: "make", error };
@@ -119,7 +115,11 @@ pub(crate) fn create_key(folder: &Path, profile: &Path, config: &Config) -> Resu
     // Only the profile has the password, so no key may exist without it.
     save_profile(
         profile,
-        &Profile { addresses, kafka_addresses, tls: Some(tls), login: Some(login) },
+        &Profile::default()
+            .addresses(addresses)
+            .kafka_addresses(kafka_addresses)
+            .tls(Some(tls))
+            .login(Some(login)),
     )?;
     write_public(&folder.join(AUTHORITIES_FILE), &key.authorities_pem())?;
     Ok(key.save(&folder.join(KEY_FILE))?)

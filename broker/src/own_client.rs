@@ -14,12 +14,9 @@ pub fn builder(keyring: &Keyring, holder: KeyHolder, login: Option<Login>) -> io
         key_pem: identity.key_pem,
         is_of_cluster_key: true,
     };
-    let tls = Tls {
-        authorities_pem: identity.authorities_pem,
-        server_name: identity.server_name,
-        certificate: Some(certificate),
-    };
-    Ok(Client::builder().profile(&Profile { tls: Some(tls), login, ..Profile::default() }))
+    let tls =
+        Tls::new(identity.authorities_pem, identity.server_name).certificate(Some(certificate));
+    Ok(Client::builder().profile(&Profile::default().tls(Some(tls)).login(login)))
 }
 
 /// Replaces a bound address that stands for all interfaces by loopback.

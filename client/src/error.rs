@@ -179,6 +179,7 @@ pub struct FailedRecords {
 
 /// An error returned by the broker.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct Refusal {
     /// Kind of the error.
     pub code: ErrorCode,

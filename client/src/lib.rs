@@ -5,7 +5,7 @@
 //!
 //! # How it works
 //!
-//! All decisions are made in the [`engine`]: partitioning, batching, retries, and which answers of a broker are
+//! All decisions are made in the *engine*: partitioning, batching, retries, and which answers of a broker are
 //! believed. It is a plain state machine without sockets or clock. The driver in `thread/` gives it both. A thread that
 //! sends a record steps the engine and writes to the socket itself. An IO thread reads, keeps the timers and completes
 //! deliveries. On Linux, a thread that blocks for an answer reads in its place meanwhile, which saves a wake-up. Delivery
@@ -22,6 +22,8 @@ pub mod access;
 pub mod bucket;
 mod clock;
 pub mod cluster;
+// For Corelog's simulator and tools. It may change in any release.
+#[doc(hidden)]
 pub mod engine;
 mod error;
 pub mod group;
@@ -49,7 +51,7 @@ pub use corelog_protocol::message::{
 };
 pub use corelog_protocol::produce::StageTimes;
 pub use corelog_protocol::secret::{ExposeSecret, SecretString};
-pub use corelog_protocol::{Durability, ErrorCode, message};
+pub use corelog_protocol::{Durability, ErrorCode};
 pub use engine::{
     BatchRecords, Connection, ConnectionState, ConsumedRecord, ConsumerConfig, Counters,
     FetchedBatch, FetchedRecord, Isolation, Latencies, Metrics, ObjectiveReport, ObjectiveState,

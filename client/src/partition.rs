@@ -3,6 +3,7 @@
 
 /// Partition choice for records without key and partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum Partitioner {
     /// Fills a batch of one partition, then continues with the next: fewer and fuller batches.
     Sticky,

@@ -22,6 +22,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Default, Debug)]
+#[non_exhaustive]
 pub struct Profile {
     /// Bootstrap addresses, as `host:port`.
     pub addresses: Vec<String>,
@@ -35,6 +36,7 @@ pub struct Profile {
 
 /// How a client verifies brokers. There is no way to skip the verification.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Tls {
     /// Certificates of the authorities that may sign for the brokers. The system's authorities are not trusted.
     pub authorities_pem: String,
@@ -57,6 +59,7 @@ pub struct ClientCertificate {
 
 /// The credentials with which a client logs in.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub enum Login {
     /// SCRAM-SHA-256. The password never leaves the client.
     Password {
@@ -86,6 +89,21 @@ impl From<ProfileError> for io::Error {
     }
 }
 
+impl Tls {
+    /// Verifies brokers by these authorities and this name. The client has no certificate of its own.
+    #[must_use]
+    pub fn new(authorities_pem: String, server_name: String) -> Self {
+        Self { authorities_pem, server_name, certificate: None }
+    }
+
+    /// Sets [`certificate`](field@Self::certificate).
+    #[must_use]
+    pub fn certificate(mut self, certificate: Option<ClientCertificate>) -> Self {
+        self.certificate = certificate;
+        self
+    }
+}
+
 impl Login {
     /// The login of a user with a password.
     #[must_use]
@@ -97,6 +115,34 @@ impl Login {
 impl Profile {
     /// The environment variable that names the file of a profile.
     pub const VARIABLE: &str = "CORELOG_PROFILE";
+
+    /// Sets [`addresses`](field@Self::addresses).
+    #[must_use]
+    pub fn addresses(mut self, addresses: Vec<String>) -> Self {
+        self.addresses = addresses;
+        self
+    }
+
+    /// Sets [`kafka_addresses`](field@Self::kafka_addresses).
+    #[must_use]
+    pub fn kafka_addresses(mut self, kafka_addresses: Vec<String>) -> Self {
+        self.kafka_addresses = kafka_addresses;
+        self
+    }
+
+    /// Sets [`tls`](field@Self::tls).
+    #[must_use]
+    pub fn tls(mut self, tls: Option<Tls>) -> Self {
+        self.tls = tls;
+        self
+    }
+
+    /// Sets [`login`](field@Self::login).
+    #[must_use]
+    pub fn login(mut self, login: Option<Login>) -> Self {
+        self.login = login;
+        self
+    }
 
     /// Loads the profile that `CORELOG_PROFILE` names. None: the variable is not set.
     ///

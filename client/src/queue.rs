@@ -25,6 +25,7 @@ pub use crate::thread::{
 /// let record = Record::to("reminders").value("call back").delay(std::time::Duration::from_secs(60));
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum Due {
     /// This time after the append. It replaces the queue's own delay.
     After(Duration),

@@ -14,6 +14,7 @@ use crate::queue::Due;
 /// let record = Record::to("orders").key(b"customer 7").value(b"3 apples").level(Durability::LeaderDurable);
 /// ```
 #[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
 pub struct Record<'a> {
     /// Name of an existing topic: sending creates none.
     pub topic: &'a str,

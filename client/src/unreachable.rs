@@ -6,6 +6,7 @@ use corelog_protocol::ids::BrokerId;
 
 /// Details of [`Error::Unreachable`](crate::Error::Unreachable).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
 pub struct Unreachable {
     /// The last failure of each address. Empty if brokers answer, but none as the leader.
     pub attempts: Vec<FailedAttempt>,
@@ -13,6 +14,7 @@ pub struct Unreachable {
 
 /// An address at which no broker answered.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct FailedAttempt {
     /// `host:port`.
     pub address: String,
@@ -22,6 +24,14 @@ pub struct FailedAttempt {
     pub is_address_doubtful: bool,
     /// Cause of the failure, for people.
     pub cause: String,
+}
+
+impl FailedAttempt {
+    /// The failure at an address that a running broker advertises.
+    #[must_use]
+    pub fn of_running_broker(broker: BrokerId, address: String, cause: String) -> Self {
+        Self { address, advertised_by: Some(broker), is_address_doubtful: true, cause }
+    }
 }
 
 impl fmt::Display for FailedAttempt {

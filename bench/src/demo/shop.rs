@@ -169,10 +169,8 @@ fn address(customer: u64, order: u64) -> String {
 /// A member of the group `billing`: charges each order, and queues its receipt.
 fn bill(client: &Client, interrupt: &Interrupt) -> Result<()> {
     let commits = Commits::Every(Duration::from_secs(1));
-    let mut member = client.join(GroupConfig {
-        commits,
-        ..GroupConfig::new("billing", [ORDERS]).assume_done_on_next_recv()
-    })?;
+    let mut member = client
+        .join(GroupConfig::new("billing", [ORDERS]).assume_done_on_next_recv().commits(commits))?;
     let (producer, mut random) = (client.producer(), Random::new(corelog_rig::unix_nanos()));
     while !interrupt.is_raised() {
         let Some(record) = member.recv_blocking(LOOK_INTERVAL)? else { continue };

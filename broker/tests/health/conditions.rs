@@ -395,10 +395,9 @@ fn group_that_stalls_at_a_record_or_has_lost_records_is_named() {
     for _ in 0..3 {
         client.producer().send(&Record::to("t")).unwrap().wait().unwrap();
     }
-    let config = GroupConfig {
-        processing_max: Duration::from_secs(1),
-        ..GroupConfig::new("g", ["t"]).assume_done_on_next_recv()
-    };
+    let config = GroupConfig::new("g", ["t"])
+        .assume_done_on_next_recv()
+        .processing_max(Duration::from_secs(1));
     let stalled = [(); 2].map(|()| {
         let mut member = client.join(config.clone()).unwrap();
         member.recv_blocking(PATIENCE).unwrap().unwrap();

@@ -13,10 +13,7 @@ pub fn start(client: &Client) -> Sender<()> {
     client.admin().create_topic("mails", 1).unwrap();
     let commits = Commits::Every(Duration::from_secs(3));
     let mut member = client
-        .join(GroupConfig {
-            commits,
-            ..GroupConfig::new("billing", ["orders"]).assume_done_on_next_recv()
-        })
+        .join(GroupConfig::new("billing", ["orders"]).assume_done_on_next_recv().commits(commits))
         .unwrap();
     let mut worker = client.queue(QueueConfig::new("mails")).unwrap();
     let (producer, (stop, stopped)) = (client.producer(), mpsc::channel());

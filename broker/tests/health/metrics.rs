@@ -178,7 +178,8 @@ fn groups_and_queues_that_are_furthest_behind_come_first_and_omissions_are_count
     for (queue, start) in
         [("a", QueueStart::End), ("b", QueueStart::End), ("late", QueueStart::Beginning)]
     {
-        let config = QueueConfig { queue: queue.into(), ..QueueConfig::new("orders") };
+        let mut config = QueueConfig::new("orders");
+        config.queue = queue.into();
         admin.create_queue(&config, start).unwrap();
     }
 

@@ -357,7 +357,7 @@ fn seek_by_time_finds_the_first_record_at_or_after_it() {
         assert_eq!(record.offset(), Offset(number));
     }
     client.admin().create_topic("old", 1).expect("created");
-    let old = Record { timestamp_ms: Some(5), ..Record::to("old").value("x") };
+    let old = Record::to("old").value("x").timestamp_ms(5);
     producer.send(&old).expect("accepted").wait().expect("stored");
     let found = |at| client.admin().offsets("old", 0, at).expect("answered");
     assert_eq!(found(Position::HighestTimestamp).timestamp_ms, Some(5));
@@ -376,7 +376,7 @@ fn offset_out_of_range_fails_or_resets_as_configured() {
     let client = host.client();
     send_numbered(&client, 0..10, 1);
     let at = |out_of_range| {
-        let config = ConsumerConfig { out_of_range, ..ConsumerConfig::default() };
+        let config = ConsumerConfig::default().out_of_range(out_of_range);
         let mut consumer = client.consumer_with(config);
         consumer.assign("t", 0, Position::Offset(Offset(50)));
         consumer
@@ -412,11 +412,7 @@ fn fetch_ahead_stays_within_its_budget() {
         producer.send_and_forget(&Record::to("t").value(&value)).expect("accepted");
     }
     producer.flush().expect("flushed");
-    let config = ConsumerConfig {
-        ahead_bytes_max: 1 << 20,
-        partition_bytes_max: 300_000,
-        ..ConsumerConfig::default()
-    };
+    let config = ConsumerConfig::default().ahead_bytes_max(1 << 20).partition_bytes_max(300_000);
     let mut consumer = client.consumer_with(config);
     consumer.assign("t", 0, Position::Beginning);
     let first = consumer.next_record(PATIENCE).expect("sound data").expect("it is there");

@@ -87,7 +87,9 @@ fn client_bound_to_one_shard_is_served_by_forwarding() {
     let broker = start(directory.path(), 2);
     for shard in 0..2 {
         let name = format!("topic-{shard}");
-        let insisting = Client::builder().address(broker.address()).insist_on_shard(shard);
+        let insisting = Client::builder()
+            .address(broker.address())
+            .configure(|config| config.insist_on_shard = Some(corelog::ShardId(shard)));
         let client = insisting.connect().expect("a client");
         client.admin().create_topic(&name, 8).expect("created");
         let producer = client.producer();

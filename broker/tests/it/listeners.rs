@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
-use corelog::{Client, Durability, Profile};
+use corelog::{Client, Durability};
 use corelog_broker::config::{Config, Listener, NodeLayout};
 use corelog_broker::{Broker, LocalCluster};
 use corelog_kafka::KafkaError;
@@ -167,8 +167,7 @@ fn native_client_with_tls_uses_only_the_addresses_of_its_listener() {
     settings.kafka.listeners = outside(above(first, 3), "far:501");
     let cluster = LocalCluster::start_secure(directory.path(), 3, &settings).expect("they start");
     let connect = |address: SocketAddr| {
-        let profile =
-            Profile { addresses: vec![address.to_string()], ..cluster.admin_profile().unwrap() };
+        let profile = cluster.admin_profile().unwrap().addresses(vec![address.to_string()]);
         Client::builder().profile(&profile).connect().unwrap()
     };
     let expected: Vec<SocketAddr> = (0..3).map(|broker| above(first, broker)).collect();

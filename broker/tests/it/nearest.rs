@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use corelog::cluster::Operation;
-use corelog::engine::Counters;
-use corelog::{Client, Durability, Position};
+use corelog::{Client, Counters, Durability, Position};
 use corelog_broker::LocalCluster;
 use corelog_broker::config::Config;
 

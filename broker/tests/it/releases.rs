@@ -15,7 +15,7 @@ use corelog::access::{AccessEdit, BuiltInRole, Membership, Principal};
 use corelog::cluster::{Operation, plan_balance};
 use corelog::group::GroupConfig;
 use corelog::queue::QueueConfig;
-use corelog::{Client, Login, Offset, Position, Profile, Record, TopicSettings};
+use corelog::{Client, Login, Offset, Position, Record, TopicSettings};
 use corelog_broker::LocalCluster;
 use corelog_driver::{StartError, Survivors};
 
@@ -39,7 +39,7 @@ fn start(folder: &Path) -> LocalCluster {
 
 fn connect(cluster: &LocalCluster, login: Option<Login>) -> Client {
     let admin = cluster.admin_profile().unwrap();
-    let profile = Profile { login: login.or(admin.login.clone()), ..admin };
+    let profile = admin.clone().login(login.or(admin.login));
     let client = Client::builder().profile(&profile).connect().unwrap();
     eventually(PATIENCE, || client.admin().list_topics());
     client
@@ -68,9 +68,8 @@ fn write_state(client: &Client) {
     admin.create_topic_with("prices", TopicSettings::compacted(1)).unwrap();
     ["1", "2"].iter().for_each(|value| send(Record::to("prices").key("pear").value(value)));
 
-    let mut member =
-        client.join(GroupConfig::new("shop", ["orders"]).assume_done_on_next_recv()).unwrap();
-    member.recv_blocking(PATIENCE).unwrap().expect("b");
+    let mut member = client.join(GroupConfig::new("shop", ["orders"])).unwrap();
+    member.recv_blocking(PATIENCE).unwrap().expect("b").done();
     member.close().wait().unwrap();
 
     admin.create_topic_with("jobs", TopicSettings::queue(1)).unwrap();
@@ -96,8 +95,7 @@ fn check_state(client: &Client) {
     assert_eq!(values(client, "orders"), ["b", "c", "d", "e"]);
     assert_eq!(values(client, "prices").last().unwrap(), "2");
     assert_eq!(values(client, "jobs.dead"), ["rejected"]);
-    let mut member =
-        client.join(GroupConfig::new("shop", ["orders"]).assume_done_on_next_recv()).unwrap();
+    let mut member = client.join(GroupConfig::new("shop", ["orders"])).unwrap();
     assert_eq!(member.recv_blocking(PATIENCE).unwrap().unwrap().value(), Some(&b"c"[..]));
     let mut worker = client.queue(QueueConfig::named("jobs", "default")).unwrap();
     let job = worker.recv_blocking(PATIENCE).unwrap().unwrap();

@@ -273,7 +273,11 @@ fn compaction_keeps_the_latest_value_of_each_key_and_drops_tombstones_after_thei
             // Each round overwrites some keys of the rounds before. The last one deletes its keys.
             let keys: Vec<_> = (0..200u8).step_by(round + 1).map(|key| vec![key]).collect();
             let value = (codec != Compression::None).then_some(value);
-            send(&client, keys.iter().map(|key| Record { value: value.as_deref(), ..to.key(key) }));
+            send(
+                &client,
+                keys.iter()
+                    .map(|key| value.as_deref().map_or(to, |value| to.value(value)).key(key)),
+            );
             latest.extend(
                 keys.into_iter().zip(&mut offsets).map(|(key, at)| (key, (at, value.clone()))),
             );

@@ -251,7 +251,7 @@ impl Operation for AlterQueue {
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
         let old = session.admin.queue_settings(&self.name.topic, &self.name.queue)?;
-        let config = QueueConfig { settings: self.settings.applied_to(old), ..self.name.config() };
+        let config = self.name.config().settings(self.settings.applied_to(old));
         session.admin.alter_queue(&config)?;
         Ok(QueueSettings::of(config.settings))
     }
@@ -473,12 +473,12 @@ impl Operation for RedriveJobs {
     type Output = Redriven;
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
-        let chosen = DeadLetters {
-            places: self.letters.iter().map(|letter| (letter.partition, letter.offset)).collect(),
-            since_ms: self.since.map(|time| time.ms),
-            until_ms: self.until.map(|time| time.ms),
-            reason: self.reason.clone(),
-        };
+        let mut chosen = DeadLetters::default();
+        chosen.places =
+            self.letters.iter().map(|letter| (letter.partition, letter.offset)).collect();
+        chosen.since_ms = self.since.map(|time| time.ms);
+        chosen.until_ms = self.until.map(|time| time.ms);
+        chosen.reason = self.reason.clone();
         let redriven = session.admin.redrive(&self.name.topic, &self.name.queue, &chosen);
         Ok(Redriven::of(&redriven.map_err(failure_of_whole_queue)?))
     }

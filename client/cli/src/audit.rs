@@ -59,7 +59,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Audit) -> Result<()
             }
             error => of_topic(AUDIT_TOPIC)(error),
         })?;
-    let config = ConsumerConfig { out_of_range: OutOfRange::Earliest, ..ConsumerConfig::default() };
+    let config = ConsumerConfig::default().out_of_range(OutOfRange::Earliest);
     let mut consumer = client.consumer_with(config);
     consumer.assign(AUDIT_TOPIC, 0, Position::Offset(bounds.found));
     let (mut next, mut last_batch_at) = (bounds.found.0, Instant::now());

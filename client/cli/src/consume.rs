@@ -36,7 +36,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
         output.warn(warning);
     }
     let (rack, isolation) = (command.rack.clone(), command.isolation());
-    let config = ConsumerConfig { rack, isolation, ..ConsumerConfig::default() };
+    let mut config = ConsumerConfig::default().isolation(isolation);
+    config.rack = rack;
     let mut consumer = client.consumer_with(config);
     read(&mut consumer, command, spans.open());
     let printer = Printer::new(output.json, command);

@@ -114,8 +114,8 @@ pub fn load_profile(
     let Identity { certificate_pem, key_pem, authorities_pem, server_name } =
         issued.map_err(|error| Failure::new(Exit::Input, error))?;
     let certificate = Some(ClientCertificate { certificate_pem, key_pem, is_of_cluster_key: true });
-    let tls = Some(Tls { authorities_pem, server_name, certificate });
-    Ok(Some(Profile { tls, login: None, ..profile.unwrap_or_default() }))
+    let tls = Some(Tls::new(authorities_pem, server_name).certificate(certificate));
+    Ok(Some(profile.unwrap_or_default().tls(tls).login(None)))
 }
 
 /// The addresses to use without `--broker`.

@@ -99,14 +99,6 @@ fn wrong_address(status: &ClusterStatusReply) -> Option<String> {
     status.brokers.iter().filter(|it| it.is_alive == Some(true)).find_map(|broker| {
         let cause = TcpStream::connect_timeout(&broker.address, PATIENCE).err()?.to_string();
         let address = broker.address.to_string();
-        Some(
-            FailedAttempt {
-                address,
-                advertised_by: Some(broker.id),
-                is_address_doubtful: true,
-                cause,
-            }
-            .to_string(),
-        )
+        Some(FailedAttempt::of_running_broker(broker.id, address, cause).to_string())
     })
 }

@@ -25,7 +25,7 @@ fn reference_of_errors_is_current() {
             (true, true) => "retriable",
             (true, false) => "final",
         };
-        let refusal = Refusal { code, retry_after_ms: 0, message: "".into(), denial: None };
+        let refusal = Refusal::new(code);
         let fix = Failure::from(Error::Refused(refusal)).fix;
         let next = fix.map(|fix| format!(" Next: {fix}.")).unwrap_or_default();
         [format!("`{code}`"), code.to_wire().to_string(), kind.into(), meaning(code) + &next]

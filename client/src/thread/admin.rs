@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use corelog_protocol::message::Call;
 use corelog_protocol::plan::steps_to_begin;
 
 use super::{AsyncAdmin, Inner};
@@ -21,7 +22,6 @@ use crate::group::{
     GroupDescribeReply, GroupPartition, GroupPrune, GroupSummary, PartitionLag, RankedGroup, Reset,
     ResetTo,
 };
-use crate::message::Call;
 use crate::queue::{DeadLetters, QueueConfig, QueueSettings, QueueStart, QueueStatus, Redriven};
 use crate::transaction::{PartitionProducer, ProducerId, TransactionStatus};
 use crate::{
@@ -79,6 +79,7 @@ impl Admin {
     }
 
     /// Blocking form of [`AsyncAdmin::call`], with the same errors.
+    #[doc(hidden)]
     pub fn call<R: Call>(&self, request: R) -> Result<R::Reply, Error> {
         self.requests.inner.block_on(self.requests.call(request))
     }

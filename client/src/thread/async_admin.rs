@@ -41,12 +41,12 @@ impl AsyncAdmin {
         self
     }
 
-    /// Sends a request of the [protocol](crate::message) to any broker, and returns its reply. Most other methods are short
+    /// Sends a request of the crate `corelog-protocol` to any broker, and returns its reply. Most other methods are short
     /// forms of this one. A field `timeout_ms` is replaced by the rest of [`Self::timeout`].
     ///
     /// ```no_run
     /// # let admin = corelog::Client::builder().address("127.0.0.1:7420").connect()?.admin();
-    /// let reply = admin.call(corelog::message::SlowRequests { within_ms: 60_000 })?;
+    /// let reply = admin.call(corelog_protocol::message::SlowRequests { within_ms: 60_000 })?;
     /// println!("{} slow requests in the last minute", reply.requests.len());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -54,6 +54,7 @@ impl AsyncAdmin {
     /// # Errors
     /// A refusal by the broker, or the reason for which no broker could be asked. After a lost connection, a request that
     /// only reads is sent again. A change fails with [`Error::ConnectionLost`], and may have been made.
+    #[doc(hidden)]
     pub async fn call<R: Call>(&self, request: R) -> Result<R::Reply, Error> {
         match self.ask(AdminRequest::call(request)).await? {
             AdminReply::Call(answer) => R::reply_in(answer).ok_or(WRONG_KIND),
@@ -168,7 +169,7 @@ impl AsyncAdmin {
     ///
     /// The number of partitions can only grow. Existing records stay in their partitions, but a key may map to another
     /// partition from then on. This client uses new partitions at once. Other clients find them when a record names
-    /// one, or within [`Config::topic_nanos_max`](crate::engine::Config::topic_nanos_max).
+    /// one, or within [`Builder::metadata_age_max`](crate::Builder::metadata_age_max).
     ///
     /// # Errors
     /// [`Error::UnknownTopic`]; a refusal by the broker (`InvalidConfig` for fewer partitions or a value out of

@@ -14,6 +14,7 @@ use crate::{Durability, Error, Leader, Offset, StageTimes};
 
 /// Report of a delivered record.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct Report {
     /// Name of the topic.
     pub topic: Arc<str>,

@@ -20,6 +20,7 @@ pub(super) const LOOKUPS_MAX: usize = 64;
 
 /// How far a group is behind in one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct PartitionLag {
     /// The partition, its owner and its committed offset.
     pub partition: GroupPartition,
@@ -68,6 +69,7 @@ impl PartitionLag {
 
 /// Target of a reset. The result is clamped to the offsets that the partition has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum ResetTo {
     /// The beginning, the end, a time or an offset.
     Position(Position),
@@ -77,6 +79,7 @@ pub enum ResetTo {
 
 /// The change of one committed offset.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct Reset {
     /// The partition.
     pub partition: TopicPartition,

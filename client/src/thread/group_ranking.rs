@@ -16,6 +16,7 @@ use crate::{Error, Offset, Position};
 
 /// How far a group is behind in several partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
 pub struct Lag {
     /// Sum of the known [`PartitionLag::lag`]s.
     pub records: u64,
@@ -27,6 +28,7 @@ pub struct Lag {
 
 /// A group with its lag.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct RankedGroup {
     /// Name, state and number of members.
     pub group: GroupSummary,

@@ -50,7 +50,6 @@ pub use async_admin::AsyncAdmin;
 pub use async_client::{AsyncClient, AsyncProducer};
 pub use completion::Completion;
 pub use consumer::{ConsumeError, Consumer, Records};
-use corelog_protocol::ids::ShardId;
 pub use deliveries::{Deliveries, SendAllError};
 use delivery::Listener;
 pub use delivery::{Delivery, Report};
@@ -66,6 +65,7 @@ pub use runner::{JobResult, JobRunner};
 pub use stream::Batches;
 pub use worker::{Job, QueueWorker};
 
+use crate::engine::time::nanos;
 use crate::engine::{
     Config, Connection, ConsumerConfig, Counters, Engine, Metrics, ObjectiveReport,
 };
@@ -240,6 +240,7 @@ impl Builder {
     /// For the admin port: the address of the browser for which this client acts. Brokers believe it only from a client
     /// with the admin port's certificate.
     #[must_use]
+    #[doc(hidden)]
     pub fn on_behalf_of(mut self, address: IpAddr) -> Self {
         self.config.on_behalf_of = Some(address);
         self
@@ -267,10 +268,10 @@ impl Builder {
     }
 
     /// Maximum time that a batch waits for more records. Default 0, which adapts to the load: a lone record leaves at
-    /// once, and later ones [gather](crate::engine::ProducerConfig::gather_nanos) until it is acknowledged, for 1 ms at most.
+    /// once, and later ones [gather](Self::gather) until it is acknowledged, for 1 ms at most.
     #[must_use]
     pub fn linger(mut self, linger: Duration) -> Self {
-        self.config.producer.linger_nanos = linger.as_nanos() as u64;
+        self.config.producer.linger_nanos = nanos(linger);
         self
     }
 
@@ -281,7 +282,7 @@ impl Builder {
     /// [`connect`](Self::connect) does, if it is zero.
     #[must_use]
     pub fn objective(mut self, p99: Duration) -> Self {
-        self.config.producer.objective_nanos = Some(p99.as_nanos() as u64);
+        self.config.producer.objective_nanos = Some(nanos(p99));
         self
     }
 
@@ -307,7 +308,7 @@ impl Builder {
     /// that it reaches no broker.
     #[must_use]
     pub fn delivery_timeout(mut self, timeout: Duration) -> Self {
-        self.config.producer.delivery_nanos_max = timeout.as_nanos() as u64;
+        self.config.producer.delivery_nanos_max = nanos(timeout);
         self
     }
 
@@ -341,14 +342,29 @@ impl Builder {
         self
     }
 
-    /// For tests: every connection asks for this shard, which forwards requests for other shards.
+    /// Maximum time that a small batch gathers records while an earlier one of its partition is unanswered. Default 1 ms.
     #[must_use]
-    pub fn insist_on_shard(mut self, shard: u16) -> Self {
-        self.config.insist_on_shard = Some(ShardId(shard));
+    pub fn gather(mut self, time: Duration) -> Self {
+        self.config.producer.gather_nanos = nanos(time);
         self
     }
 
-    /// Changes any other setting.
+    /// Maximum size of a batch, from 4 KiB to 16 MiB. Default 256 KiB. A single larger record travels alone.
+    #[must_use]
+    pub fn batch_bytes_max(mut self, bytes: usize) -> Self {
+        self.config.producer.batch_bytes_max = bytes;
+        self
+    }
+
+    /// Time after which the client looks for added partitions, as Kafka's `metadata.max.age.ms`. Default 60 s.
+    #[must_use]
+    pub fn metadata_age_max(mut self, age: Duration) -> Self {
+        self.config.topic_nanos_max = nanos(age);
+        self
+    }
+
+    /// For Corelog's tests and tools: changes any setting of the engine. These may change in any release.
+    #[doc(hidden)]
     #[must_use]
     pub fn configure(mut self, change: impl FnOnce(&mut Config)) -> Self {
         change(&mut self.config);
@@ -380,7 +396,7 @@ impl Builder {
     /// This call blocks only to resolve host names.
     ///
     /// # Errors
-    /// As for [`connect_lazy`](Self::connect_lazy). `NotFound` if a host name cannot be resolved. `InvalidInput` with
+    /// As for [`connect_lazy`](Self::connect_lazy). `NotFound` if none of the host names can be resolved. `InvalidInput` with
     /// [`on_objective`](Self::on_objective), whose callback needs the IO thread.
     pub fn polled(self) -> Result<PolledProducer, IoError> {
         if self.listener.is_some() {

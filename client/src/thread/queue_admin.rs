@@ -17,6 +17,7 @@ use crate::{Error, ErrorCode, Offset, Position, Refusal};
 
 /// The first record of a new queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum QueueStart {
     /// The oldest record of the topic. Records that a deleted queue of the same name has finished are left out.
     Beginning,

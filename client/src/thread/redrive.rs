@@ -25,9 +25,11 @@ const NOT_CHOSEN_DELAY_MS: u32 = 24 * 60 * 60 * 1_000;
 /// The dead letters that [`AsyncAdmin::redrive`] sends back: those that meet all conditions. The default chooses all.
 ///
 /// ```
-/// let timeouts = corelog::queue::DeadLetters { reason: Some("timeout".into()), ..Default::default() };
+/// let mut timeouts = corelog::queue::DeadLetters::default();
+/// timeouts.reason = Some("timeout".into());
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
 pub struct DeadLetters {
     /// Partitions and offsets in the dead-letter topic. Empty: any.
     pub places: Vec<(u32, Offset)>,
@@ -41,6 +43,7 @@ pub struct DeadLetters {
 
 /// The outcome of [`AsyncAdmin::redrive`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
 pub struct Redriven {
     /// Number of letters that were sent back.
     pub count: u64,
@@ -204,7 +207,10 @@ impl AsyncAdmin {
                 (partition.parse().ok(), letter.key.as_deref(), letter.value.as_deref());
             sends.push((letter.offset, producer.send(&record).await));
         }
+
+        // Each result is received, or the application's next flush would report it.
         let mut count = 0;
+        let mut outcome = Ok(());
         for (offset, send) in sends {
             match async { send?.await }.await {
                 Ok(_) => count += 1,
@@ -212,9 +218,9 @@ impl AsyncAdmin {
                     Error::RecordTooLarge { .. }
                     | Error::Refused(Refusal { code: ErrorCode::BatchTooLarge, .. }),
                 ) => unsent.push(offset),
-                Err(error) => return Err(error),
+                Err(error) => outcome = outcome.and(Err(error)),
             }
         }
-        Ok((count, unsent))
+        outcome.map(|()| (count, unsent))
     }
 }

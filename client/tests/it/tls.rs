@@ -55,16 +55,10 @@ impl Authority {
 
     /// A profile with a token, which the client would hand to any server that it trusts.
     fn profile(&self, address: SocketAddr) -> Profile {
-        Profile {
-            addresses: vec![address.to_string()],
-            tls: Some(Tls {
-                authorities_pem: self.0.pem(),
-                server_name: NAME.into(),
-                certificate: None,
-            }),
-            login: Some(Login::Token(TOKEN.into())),
-            ..Profile::default()
-        }
+        Profile::default()
+            .addresses(vec![address.to_string()])
+            .tls(Some(Tls::new(self.0.pem(), NAME.into())))
+            .login(Some(Login::Token(TOKEN.into())))
     }
 }
 
@@ -160,7 +154,7 @@ fn client_certificate_is_presented_and_its_refusal_is_final() {
     let (_peer, address) = start_peer(authority.server(NAME, Some(&clients)));
     let login = |issuer: &Authority| {
         let (certificate, key) = issuer.issue("shop");
-        let mut profile = Profile { login: None, ..authority.profile(address) };
+        let mut profile = authority.profile(address).login(None);
         profile.tls.as_mut().unwrap().certificate = Some(ClientCertificate {
             certificate_pem: certificate.pem(),
             key_pem: key.serialize_pem().into(),
@@ -182,11 +176,10 @@ fn unusable_profile_is_refused_before_any_connection() {
     let tls = good.tls.clone().unwrap();
     for (tls, problem) in [
         (None, "a token needs TLS"),
-        (Some(Tls { authorities_pem: "no PEM".into(), ..tls.clone() }), "`authorities`"),
-        (Some(Tls { server_name: "no name".into(), ..tls }), "`server_name`"),
+        (Some(Tls::new("no PEM".into(), tls.server_name.clone())), "`authorities`"),
+        (Some(Tls::new(tls.authorities_pem.clone(), "no name".into())), "`server_name`"),
     ] {
-        let error =
-            Client::builder().profile(&Profile { tls, ..good.clone() }).connect().unwrap_err();
+        let error = Client::builder().profile(&good.clone().tls(tls)).connect().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidData);
         assert!(error.to_string().contains(problem), "{error}");
     }

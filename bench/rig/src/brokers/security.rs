@@ -27,17 +27,17 @@ impl Brokers {
         key.save(&path)?;
         self.nodes.iter_mut().for_each(|node| node.config.security.key.clone_from(&path));
         let (authorities_pem, server_name) = (key.authorities_pem(), key.server_name().to_owned());
-        self.admin_profile = Some(Profile {
-            tls: Some(Tls { authorities_pem, server_name, certificate: None }),
-            login: Some(Login::password(ADMIN, password)),
-            ..Profile::default()
-        });
+        self.admin_profile = Some(
+            Profile::default()
+                .tls(Some(Tls::new(authorities_pem, server_name)))
+                .login(Some(Login::password(ADMIN, password))),
+        );
         Ok(())
     }
 
     /// Names the admin of brokers that `corelogd init` has secured. The rig keeps its own list of their addresses.
     pub fn set_admin_profile(&mut self, profile: Profile) {
-        self.admin_profile = Some(Profile { addresses: Vec::new(), ..profile });
+        self.admin_profile = Some(profile.addresses(Vec::new()));
     }
 
     /// Returns the profile for the load, which is empty if the brokers have no key. Otherwise this creates a user with
@@ -59,7 +59,7 @@ impl Brokers {
             member,
         }));
         self.admin_client()?.admin().create_user(USER, &password, &edits)?;
-        Ok(Profile { login: Some(Login::password(USER, password)), ..admin.clone() })
+        Ok(admin.clone().login(Some(Login::password(USER, password))))
     }
 
     /// A client with all rights.

@@ -224,13 +224,13 @@ impl Throttle {
 
 /// Small fetches keep a shard's steps short, and waste little beyond the end of a read.
 fn consumer(client: &Client, wait_ms_max: u32) -> Consumer {
-    client.consumer_with(ConsumerConfig {
-        wait_ms_max,
-        ahead_bytes_max: 256 << 10,
-        partition_bytes_max: 128 << 10,
-        out_of_range: OutOfRange::Earliest,
-        ..ConsumerConfig::default()
-    })
+    client.consumer_with(
+        ConsumerConfig::default()
+            .wait_ms_max(wait_ms_max)
+            .ahead_bytes_max(256 << 10)
+            .partition_bytes_max(128 << 10)
+            .out_of_range(OutOfRange::Earliest),
+    )
 }
 
 results! {

@@ -174,11 +174,9 @@ impl Actor<'_> {
             .connect()
             .unwrap();
         let session_timeout = Some(Duration::from_secs(300));
-        let config = GroupConfig {
-            instance: Some(ATTACK.into()),
-            session_timeout,
-            ..GroupConfig::new(ATTACK, [topic]).assume_done_on_next_recv()
-        };
+        let mut config =
+            GroupConfig::new(ATTACK, [topic]).assume_done_on_next_recv().instance(ATTACK);
+        config.session_timeout = session_timeout;
         let mut member = other.join(config).unwrap();
         member.recv_blocking(PATIENCE).unwrap().unwrap();
         drop((member, other));

@@ -42,16 +42,9 @@ impl<const N: usize> Scene<N> {
             broker.set("SECURITY_KEY", path.display()).start();
         }
         brokers.iter().for_each(Broker::await_health);
-        let tls = Tls {
-            authorities_pem: key.authorities_pem(),
-            server_name: key.server_name().into(),
-            certificate: None,
-        };
-        let profile = Profile {
-            tls: Some(tls),
-            login: Some(Login::password("admin", PASSWORD)),
-            ..Profile::default()
-        };
+        let tls = Tls::new(key.authorities_pem(), key.server_name().into());
+        let profile =
+            Profile::default().tls(Some(tls)).login(Some(Login::password("admin", PASSWORD)));
         let connect = || {
             Client::builder().address(brokers[0].address).profile(&profile).name(ATTACK).connect()
         };

@@ -82,10 +82,7 @@ fn views_follow_the_rights_of_their_user_and_report_a_lost_quorum() {
         client.producer().send(&record).unwrap().wait().unwrap();
     }
     let mut member = client
-        .join(GroupConfig {
-            instance: Some(ATTACK.into()),
-            ..GroupConfig::new(ATTACK, ["orders"]).assume_done_on_next_recv()
-        })
+        .join(GroupConfig::new(ATTACK, ["orders"]).assume_done_on_next_recv().instance(ATTACK))
         .unwrap();
     member.recv_blocking(crate::PATIENCE).unwrap().unwrap();
     let mut worker = client.queue(QueueConfig::new("orders")).unwrap();

@@ -9,7 +9,7 @@ use corelog::bucket::{BucketIntegrity, BucketState};
 use corelog::group::ResetTo;
 use corelog::queue::QueueConfig;
 use corelog::transaction::TransactionalConfig;
-use corelog::{Client, Login, Offset, Position, Profile, Record, TopicSettings};
+use corelog::{Client, Login, Offset, Position, Record, TopicSettings};
 use corelog_broker::config::Config;
 use corelog_broker::{Broker, LocalCluster, StartError};
 use corelog_kafka::KafkaError;
@@ -133,7 +133,7 @@ fn lost_cluster_returns_with_records_users_offsets_jobs_and_whole_transactions()
     let jobs = [(); 2].map(|()| worker.recv_blocking(PATIENCE).unwrap().unwrap());
     assert_eq!(BTreeSet::from(jobs.map(|job| job.receipt().offset.0)), [1, 2].into());
 
-    let user = Profile { login: Some(Login::password("shop", "secret")), ..profile };
+    let user = profile.login(Some(Login::password("shop", "secret")));
     Client::builder().profile(&user).connect().unwrap().admin().login().unwrap();
     assert_eq!(checkpoint(&client).generation, 2);
     await_status(&client, |status| status.integrity == BucketIntegrity::Intact);

@@ -89,7 +89,7 @@ impl Secured {
         );
         let process = Process::start(&write_config(folder.path(), &lines), adjust);
         let profile = Profile::load(&path("admin.profile")).unwrap();
-        let profile = Profile { addresses: vec![process.address.clone()], ..profile };
+        let profile = profile.addresses(vec![process.address.clone()]);
         let admin = Client::builder().profile(&profile).connect().unwrap();
         eventually(PATIENCE, || admin.admin().create_topic_if_missing("orders", 1));
         let (shop, orders) = (Principal::user("shop").unwrap(), Pattern::from_text("orders"));
@@ -111,7 +111,7 @@ impl Secured {
     fn superuser(&self) -> Client {
         let key = ClusterKey::load(&self.folder.path().join("cluster/cluster.key")).unwrap();
         let identity = key.issue(KeyHolder::Superuser).unwrap();
-        let mut profile = Profile { login: None, ..self.profile.clone() };
+        let mut profile = self.profile.clone().login(None);
         profile.tls.as_mut().unwrap().certificate = Some(ClientCertificate {
             certificate_pem: identity.certificate_pem,
             key_pem: identity.key_pem,
@@ -524,7 +524,7 @@ fn recovery_advises_a_review_of_users_and_is_audited_as_each_start_is() {
     assert!(advice.contains("review `corelog user list` and `corelog acl list`"), "{advice}");
 
     let process = Process::start(&folder.join("corelogd.toml"), |command| command);
-    let profile = Profile { addresses: vec![process.address.clone()], ..broker.profile };
+    let profile = broker.profile.addresses(vec![process.address.clone()]);
     let admin = Client::builder().profile(&profile).connect().unwrap();
     let broker = Secured { admin, process, profile, ..broker };
     broker.stored_lines_until("recover cluster");
@@ -544,10 +544,7 @@ fn lines_reach_the_topic_without_a_failed_handshake_after_a_rotation_of_the_key(
             (broker.process.logged("configuration reloaded") == step).then_some(()).ok_or(step)
         });
     }
-    let profile = Profile {
-        addresses: vec![broker.process.address.clone()],
-        ..Profile::load(&profile).unwrap()
-    };
+    let profile = Profile::load(&profile).unwrap().addresses(vec![broker.process.address.clone()]);
     let broker =
         Secured { admin: Client::builder().profile(&profile).connect().unwrap(), ..broker };
     let failed_handshakes = || broker.log().matches("TLS has failed").count();

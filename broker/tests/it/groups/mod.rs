@@ -194,10 +194,8 @@ fn group_that_starts_at_the_end_remembers_that_position() {
 fn group_that_starts_at_the_end_reads_later_partitions_and_topics_from_their_beginning() {
     let Some(host) = Host::start(1) else { return };
     host.send("t", 0, 3);
-    let config = GroupConfig {
-        start: Position::End,
-        ..GroupConfig::matching("g", "t|later").assume_done_on_next_recv()
-    };
+    let config =
+        GroupConfig::matching("g", "t|later").assume_done_on_next_recv().start(Position::End);
     let first = host.client.join(config.clone()).unwrap();
     until(|| !first.assignment().is_empty() && host.committed() == [3]);
     first.close().wait().unwrap();
@@ -389,7 +387,7 @@ fn subscriber_without_a_group_reads_added_partitions_from_their_beginning() {
     host.send("t", 1, 1);
     let builder = Client::builder().address(host.config.listen);
     let mut consumer =
-        builder.configure(|it| it.topic_nanos_max = 100_000_000).connect().unwrap().consumer();
+        builder.metadata_age_max(Duration::from_millis(100)).connect().unwrap().consumer();
     consumer.subscribe("t", Position::End);
     until(|| consumer.position("t", 1) == Some(Offset(1)));
     host.admin()

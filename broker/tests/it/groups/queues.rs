@@ -196,7 +196,7 @@ fn job_that_exceeds_processing_max_goes_to_another_worker() {
     let Some(host) = Host::start(1) else { return };
     host.send("t", 0, 1);
     let config = QueueConfig::new("t").lease(SECOND);
-    let hanging = QueueConfig { processing_max: SECOND / 2, ..config.clone() };
+    let hanging = config.clone().processing_max(SECOND / 2);
     let job = next(&mut host.client.queue(hanging).unwrap());
     let again = next(&mut host.client.queue(config).unwrap());
     assert_eq!(id(&again), (0, 2));

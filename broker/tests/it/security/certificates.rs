@@ -50,8 +50,7 @@ impl Site {
     fn client(&self, broker: usize, name: &str, unit: &str) -> Client {
         let issued = self.authority.client_in_unit(name, unit);
         let addresses = vec![self.cluster.addresses()[broker].to_string()];
-        let mut profile =
-            Profile { addresses, login: None, ..self.cluster.admin_profile().unwrap() };
+        let mut profile = self.cluster.admin_profile().unwrap().addresses(addresses).login(None);
         profile.tls.as_mut().unwrap().certificate = Some(ClientCertificate {
             certificate_pem: issued.certificate_pem,
             key_pem: issued.key_pem.into(),

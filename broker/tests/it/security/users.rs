@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use corelog::access::{AccessEdit, Operation, Pattern, Principal, ResourceKind, Rule};
-use corelog::{Client, Error, ErrorCode, Login, Profile};
+use corelog::{Client, Error, ErrorCode, Login};
 use corelog_broker::LocalCluster;
 
 use crate::support::{PATIENCE, eventually, real_directory, small_config};
 
 /// Logs in as `shop` at one broker. Returns the code of a refusal.
 fn log_in(cluster: &LocalCluster, broker: usize, password: &str) -> Result<(), ErrorCode> {
-    let profile = Profile {
-        addresses: vec![cluster.addresses()[broker].to_string()],
-        login: Some(Login::password("shop", password)),
-        ..cluster.admin_profile().unwrap()
-    };
+    let profile = cluster
+        .admin_profile()
+        .unwrap()
+        .addresses(vec![cluster.addresses()[broker].to_string()])
+        .login(Some(Login::password("shop", password)));
     let client = Client::builder().profile(&profile).connect().unwrap();
     match client.admin().timeout(PATIENCE).login() {
         Ok(_) => Ok(()),

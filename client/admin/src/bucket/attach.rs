@@ -166,7 +166,7 @@ fn local_limits(info: &TopicInfo, default_ms: u64) -> Option<String> {
     let config = |name: &str| {
         info.configs.iter().find(|config| config.name == name).map(|config| config.value.as_str())
     };
-    let is_internal = corelog::message::is_state_topic(&info.name);
+    let is_internal = corelog_protocol::message::is_state_topic(&info.name);
     let is_disabled = config("remote.storage.enable") == Some("false");
     if is_internal || is_disabled || info.settings.cleanup.policy != CleanupPolicy::Delete {
         return None;

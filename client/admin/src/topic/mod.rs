@@ -6,10 +6,9 @@ mod settings;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use corelog::engine::PartitionOffsets;
 use corelog::{
-    Admin, BrokerId, BrokerPlace, ErrorCode, NoEffect, PartitionPlace, Position, TopicId,
-    TopicInfo, TopicSettings, TopicSummary,
+    Admin, BrokerId, BrokerPlace, ErrorCode, NoEffect, PartitionOffsets, PartitionPlace, Position,
+    TopicId, TopicInfo, TopicSettings, TopicSummary,
 };
 use corelog_protocol::message::PROTECTED_CONFIG;
 pub use removal::{DeleteTopic, ProtectTopic, TrimTopic, Trimmed, UnprotectTopic};

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use corelog::engine::PartitionOffsets;
-use corelog::{CleanupPolicy, Offset, Position, TopicInfo};
+use corelog::{CleanupPolicy, Offset, PartitionOffsets, Position, TopicInfo};
 
 use super::{OffsetLookup, Topic};
 use crate::place::Place;

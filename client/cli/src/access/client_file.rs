@@ -82,9 +82,9 @@ impl ClientFile {
                 "--authority is only for --format librdkafka and --format java",
             ));
         }
-        let Profile { mut addresses, mut kafka_addresses, tls, login: _ } =
+        let Profile { mut addresses, mut kafka_addresses, tls, .. } =
             context.profile.clone().unwrap_or_default();
-        let tls = tls.map(|tls| Tls { certificate: None, ..tls });
+        let tls = tls.map(|tls| tls.certificate(None));
         if addresses.is_empty() {
             addresses = context.broker.split(',').map(|it| it.trim().to_owned()).collect();
         }
@@ -99,9 +99,13 @@ impl ClientFile {
         }
 
         match options.format {
-            Format::Corelog => {
-                Ok(Self::Corelog(Profile { addresses, kafka_addresses, tls, login: None }))
-            }
+            Format::Corelog => Ok(Self::Corelog(
+                Profile::default()
+                    .addresses(addresses)
+                    .kafka_addresses(kafka_addresses)
+                    .tls(tls)
+                    .login(None),
+            )),
             Format::Librdkafka => {
                 let servers = kafka_servers(admin, kafka_addresses)?;
                 let trust = match (kafka_trust(context, tls.as_ref(), options)?, &tls) {
@@ -135,8 +139,7 @@ impl ClientFile {
         let secret = password.expose_secret();
         match self {
             Self::Corelog(profile) => {
-                Profile { login: Some(Login::password(user, password.clone())), ..profile }
-                    .to_toml()
+                profile.login(Some(Login::password(user, password.clone()))).to_toml()
             }
             Self::Librdkafka { servers, trust } => {
                 let mut text = common(&servers, &trust);

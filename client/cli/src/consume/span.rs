@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog::engine::PartitionOffsets;
-use corelog::{Client, ConsumeError, Error, FetchedBatch, Offset, Position};
+use corelog::{Client, ConsumeError, Error, FetchedBatch, Offset, PartitionOffsets, Position};
 use corelog_admin::place::{Place, wall_ms};
 use corelog_admin::transaction::HeldBack;
 

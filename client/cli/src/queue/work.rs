@@ -9,7 +9,7 @@ use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use corelog::Admin;
-use corelog::queue::{Job, QueueConfig};
+use corelog::queue::Job;
 use rustix::process::Signal;
 
 use super::arguments::Work;
@@ -37,7 +37,7 @@ enum End {
 
 pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<()> {
     let (client, failure) = (context.connect()?, of_queue(&work.name));
-    let config = QueueConfig { processing_max: work.processing_max, ..work.name.config() };
+    let config = work.name.config().processing_max(work.processing_max);
     ensure_queue(&context.admin(&client), &config).map_err(&failure)?;
     let shutdown = catch_interrupt()
         .map_err(|error| Failure::new(Exit::Refused, format!("cannot catch signals: {error}")))?;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use corelog::{ExposeSecret, Login, Profile, Tls};
+use corelog::{ExposeSecret, Login, Tls};
 use corelog_broker::LocalCluster;
 use corelog_keys::ClusterKey;
 
@@ -35,12 +35,12 @@ fn right_profile_or_cluster_key_works_and_each_wrong_one_is_explained_without_re
     let tls = admin.tls.clone().unwrap();
     let foreign = ClusterKey::generate("admin", &"unused".into()).unwrap();
     foreign.save(&folder.join("foreign.key")).unwrap();
-    let with_tls = |tls| Profile { tls, ..admin.clone() };
+    let with_tls = |tls| admin.clone().tls(tls);
     for (name, profile) in [
-        ("name", with_tls(Some(Tls { server_name: "other.example".into(), ..tls.clone() }))),
-        ("authority", with_tls(Some(Tls { authorities_pem: foreign.authorities_pem(), ..tls }))),
-        ("password", Profile { login: Some(Login::password("admin", "guess")), ..admin.clone() }),
-        ("anonymous", Profile { login: None, ..admin.clone() }),
+        ("name", with_tls(Some(Tls::new(tls.authorities_pem.clone(), "other.example".into())))),
+        ("authority", with_tls(Some(Tls::new(foreign.authorities_pem(), tls.server_name.clone())))),
+        ("password", admin.clone().login(Some(Login::password("admin", "guess")))),
+        ("anonymous", admin.clone().login(None)),
     ] {
         profile.save(&folder.join(name)).unwrap();
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 
 use corelog::access::{AccessEdit, Operation, Pattern, Principal, ResourceKind, Rule};
-use corelog::{Client, Error, ErrorCode, Login, Offset, Profile, Record};
+use corelog::{Client, Error, ErrorCode, Login, Offset, Record};
 use corelog_broker::LocalCluster;
 use corelog_keys::testing::TestIssuer;
 
@@ -34,7 +34,7 @@ fn producer_outlives_its_first_token_and_an_expired_one_is_refused() {
         fs::rename(&next, &file).unwrap();
         until
     };
-    let profile = Profile { login: Some(Login::TokenFile(file.clone())), ..profile };
+    let profile = profile.login(Some(Login::TokenFile(file.clone())));
     let first_end = renew(3);
     let client = Client::builder().profile(&profile).connect().unwrap();
     let producer = client.producer();

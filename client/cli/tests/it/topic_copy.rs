@@ -39,12 +39,9 @@ impl Single {
             let record =
                 Record::to(topic).partition(number % partitions).key(&text).headers(&headers);
             let value = (number % 5 > 0).then_some(text.as_bytes());
-            producer
-                .send_and_forget(&Record {
-                    value,
-                    ..record.timestamp_ms(1_000 + i64::from(number))
-                })
-                .unwrap();
+            let mut record = record.timestamp_ms(1_000 + i64::from(number));
+            record.value = value;
+            producer.send_and_forget(&record).unwrap();
         }
         producer.flush().unwrap();
     }

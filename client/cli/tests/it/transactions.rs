@@ -240,7 +240,7 @@ fn group_copies_each_record_once_through_an_abort_and_a_rebalance() {
                 .wait()
                 .unwrap();
         }
-        let config = GroupConfig { commits: Commits::Manual, ..GroupConfig::new("copy", ["in"]) };
+        let config = GroupConfig::new("copy", ["in"]).commits(Commits::Manual);
         let mut producer = client.transactional("copy").unwrap();
         let mut copy = |consumer: &GroupConsumer, values: &[Vec<u8>], topic| {
             let mut transaction = producer.begin();
@@ -323,8 +323,7 @@ fn rewind_after_an_unknown_commit_repeats_no_record() {
         client.admin().create_topic("doubt", 1).unwrap();
         let send =
             |value| client.producer().send(&Record::to("doubt").value(value)).unwrap().wait();
-        let config =
-            GroupConfig { commits: Commits::Manual, ..GroupConfig::new("doubt", ["doubt"]) };
+        let config = GroupConfig::new("doubt", ["doubt"]).commits(Commits::Manual);
         let mut consumer = client.join(config).unwrap();
         let (lossy, is_lossy) = lossy_client(address, FrameKind::TransactionEnd);
         let mut producer = lossy.transactional("doubt").unwrap();

@@ -184,7 +184,7 @@ fn requests_of_all_shards_are_listed_unless_they_are_too_fast_or_too_old() {
     };
     scene.client.admin().create_topic("wide", 2).expect("created");
     (0..2).for_each(|partition| {
-        let record = Record { partition: Some(partition), ..Record::to("wide") };
+        let record = Record::to("wide").partition(partition);
         scene.client.producer().send(&record).and_then(|it| it.wait()).expect("stored");
     });
     let report = scene.json(&["why-slow", "--over", "0s", "--requests", "64"]);

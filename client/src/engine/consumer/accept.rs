@@ -52,6 +52,7 @@ pub struct FetchedBatch {
 
 /// A fetched record, borrowed from its batch.
 #[derive(Clone, Copy, Default, Debug)]
+#[non_exhaustive]
 pub struct FetchedRecord<'a> {
     /// Position of the record in its partition.
     pub offset: Offset,

@@ -12,9 +12,10 @@ use crate::engine::{ConsumerConfig, OutOfRange, Position};
 /// use corelog::group::{Commits, GroupConfig};
 ///
 /// let orders = GroupConfig::new("billing", ["orders"]);
-/// let events = GroupConfig { commits: Commits::Manual, ..GroupConfig::matching("audit", "events-.*") };
+/// let events = GroupConfig::matching("audit", "events-.*").commits(Commits::Manual);
 /// ```
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct GroupConfig {
     /// Name of the group: any UTF-8 of 1 to 249 bytes.
     pub group: String,
@@ -51,6 +52,7 @@ pub struct GroupConfig {
 
 /// When a member commits its offsets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum Commits {
     /// At this interval, before a partition is released, and when the member leaves. Each partition is committed up to its
     /// first record that is not [done](crate::group::Received::done).
@@ -83,6 +85,55 @@ impl GroupConfig {
         let mut config = Self::new(group, None::<String>);
         pattern.clone_into(&mut config.subscription.pattern);
         config
+    }
+
+    /// Sets [`instance`](field@Self::instance).
+    #[must_use]
+    pub fn instance(mut self, instance: impl Into<String>) -> Self {
+        self.instance = Some(instance.into());
+        self
+    }
+
+    /// Sets [`start`](field@Self::start).
+    #[must_use]
+    pub fn start(mut self, start: Position) -> Self {
+        self.start = start;
+        self
+    }
+
+    /// Sets [`commits`](field@Self::commits).
+    #[must_use]
+    pub fn commits(mut self, commits: Commits) -> Self {
+        self.commits = commits;
+        self
+    }
+
+    /// Sets [`processing_max`](field@Self::processing_max).
+    #[must_use]
+    pub fn processing_max(mut self, processing_max: Duration) -> Self {
+        self.processing_max = processing_max;
+        self
+    }
+
+    /// Sets [`session_timeout`](field@Self::session_timeout).
+    #[must_use]
+    pub fn session_timeout(mut self, session_timeout: Duration) -> Self {
+        self.session_timeout = Some(session_timeout);
+        self
+    }
+
+    /// Sets [`reconnect_grace`](field@Self::reconnect_grace).
+    #[must_use]
+    pub fn reconnect_grace(mut self, reconnect_grace: Duration) -> Self {
+        self.reconnect_grace = Some(reconnect_grace);
+        self
+    }
+
+    /// Sets [`consumer`](field@Self::consumer).
+    #[must_use]
+    pub fn consumer(mut self, consumer: ConsumerConfig) -> Self {
+        self.consumer = consumer;
+        self
     }
 
     /// Counts a record as done as soon as the application asks for the next one, or closes the member, as Kafka's clients do.

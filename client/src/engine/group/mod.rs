@@ -37,6 +37,7 @@ pub struct TopicPartition {
 
 /// A change of a member's partitions. Partitions that it does not name are read without a pause.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum Rebalance {
     /// The member has gained these partitions. None of their records has been returned yet.
     Assigned(Vec<TopicPartition>),
@@ -49,6 +50,7 @@ pub enum Rebalance {
 /// An error of a member. The member stays usable, and keeps trying to reach its group. Only a refusal with
 /// `FencedInstance` is final: every later call returns it too.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct GroupError {
     /// Name of the group.
     pub group: Arc<str>,

@@ -66,6 +66,7 @@ pub enum AdminReply {
 
 /// First and last offsets of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct PartitionOffsets {
     /// The oldest offset kept.
     pub log_start: Offset,

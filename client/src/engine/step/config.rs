@@ -11,6 +11,7 @@ use crate::{Durability, Partitioner};
 
 /// Settings of one client. Created by [`Config::new`], then changed field by field.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Config {
     /// Bootstrap addresses, tried in turn. At least one, unless there are `names`. The brokers report the rest of the cluster.
     pub addresses: Vec<SocketAddr>,
@@ -54,6 +55,7 @@ pub struct Config {
 
 /// How records are batched and sent.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ProducerConfig {
     /// Durability level of records that set none. Default `quorum_durable`.
     pub durability: Durability,
@@ -135,6 +137,7 @@ impl Default for ProducerConfig {
 
 /// How a consumer fetches.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ConsumerConfig {
     /// Fetch budget: maximum bytes fetched and not yet taken, over all partitions of the consumer. Compressed batches
     /// count as they were received, since they are decompressed when taken. Default 16 MiB. One batch may exceed it.
@@ -179,12 +182,13 @@ impl Isolation {
 /// Reaction of a consumer whose position is outside the partition's offsets: removed by retention, or beyond the end.
 /// Kafka calls this `auto.offset.reset`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
 pub enum OutOfRange {
     /// Return [`Error::OffsetOutOfRange`](crate::Error::OffsetOutOfRange) and stop reading the partition until it is
     /// sought.
     #[default]
     Error,
-    /// Continue at the oldest record kept, and count it in [`Counters`](crate::engine::Counters). Removed records are skipped
+    /// Continue at the oldest record kept, and count it in [`Counters`](crate::Counters). Removed records are skipped
     /// silently. After an offset beyond the end, records are read again.
     Earliest,
     /// Continue at the end, and count it. Records in between are skipped.
@@ -196,6 +200,48 @@ impl ConsumerConfig {
     #[must_use]
     pub fn in_rack(mut self, rack: &str) -> Self {
         self.rack = Some(rack.to_owned());
+        self
+    }
+
+    /// Sets [`ahead_bytes_max`](field@Self::ahead_bytes_max).
+    #[must_use]
+    pub fn ahead_bytes_max(mut self, ahead_bytes_max: usize) -> Self {
+        self.ahead_bytes_max = ahead_bytes_max;
+        self
+    }
+
+    /// Sets [`partition_bytes_max`](field@Self::partition_bytes_max).
+    #[must_use]
+    pub fn partition_bytes_max(mut self, partition_bytes_max: u32) -> Self {
+        self.partition_bytes_max = partition_bytes_max;
+        self
+    }
+
+    /// Sets [`wait_ms_max`](field@Self::wait_ms_max).
+    #[must_use]
+    pub fn wait_ms_max(mut self, wait_ms_max: u32) -> Self {
+        self.wait_ms_max = wait_ms_max;
+        self
+    }
+
+    /// Sets [`bytes_min`](field@Self::bytes_min).
+    #[must_use]
+    pub fn bytes_min(mut self, bytes_min: u32) -> Self {
+        self.bytes_min = bytes_min;
+        self
+    }
+
+    /// Sets [`out_of_range`](field@Self::out_of_range).
+    #[must_use]
+    pub fn out_of_range(mut self, out_of_range: OutOfRange) -> Self {
+        self.out_of_range = out_of_range;
+        self
+    }
+
+    /// Sets [`isolation`](field@Self::isolation).
+    #[must_use]
+    pub fn isolation(mut self, isolation: Isolation) -> Self {
+        self.isolation = isolation;
         self
     }
 }
@@ -216,6 +262,7 @@ impl Default for ConsumerConfig {
 
 /// Position from which a partition is read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum Position {
     /// The oldest record kept.
     Beginning,

@@ -2,6 +2,7 @@
 
 /// Counters since the engine was created. A plain list: no field depends on another.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
 pub struct Counters {
     /// Records that the engine has accepted for delivery.
     pub records_accepted: u64,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 /// State of a producer's latency objective. A single slow interval does not change it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum ObjectiveState {
     /// There are too few measurements yet.
     Measuring,
@@ -15,6 +16,7 @@ pub enum ObjectiveState {
 
 /// State of a latency objective, and its latest measurement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct ObjectiveReport {
     /// Result of the recent intervals.
     pub state: ObjectiveState,

@@ -26,6 +26,7 @@ use crate::{Error, Offset};
 
 /// Names a queue, and has the settings with which it is created.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct QueueConfig {
     /// The topic with the records.
     pub topic: String,
@@ -41,6 +42,7 @@ pub struct QueueConfig {
 
 /// A worker's answer to a record.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum Ack {
     /// The record is processed.
     Accept,
@@ -74,6 +76,7 @@ pub type Leased = (Receipt, QueueRecord);
 
 /// An error of a worker. The worker stays usable, and keeps trying.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub struct QueueError {
     /// Name of the topic.
     pub topic: String,
@@ -103,6 +106,20 @@ impl QueueConfig {
         };
         let processing_max = Duration::from_secs(3_600);
         Self { topic: topic.into(), queue: queue.into(), settings, processing_max }
+    }
+
+    /// Sets [`settings`](field@Self::settings).
+    #[must_use]
+    pub fn settings(mut self, settings: QueueSettings) -> Self {
+        self.settings = settings;
+        self
+    }
+
+    /// Sets [`processing_max`](field@Self::processing_max).
+    #[must_use]
+    pub fn processing_max(mut self, processing_max: Duration) -> Self {
+        self.processing_max = processing_max;
+        self
     }
 
     /// Sets the time for which a worker may be silent before it loses its jobs, from 100 ms to 12 hours. Default: 30 s.

@@ -19,7 +19,7 @@ use crate::thread::{AsyncClient, Client, Inner};
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let client = Builder::from_env().connect_async().await?;
 /// let mut producer = client.transactional("billing-3").await?;
-/// let config = GroupConfig { commits: Commits::Manual, ..GroupConfig::new("billing", ["orders"]) };
+/// let config = GroupConfig::new("billing", ["orders"]).commits(Commits::Manual);
 /// let mut consumer = client.join(config)?;
 /// loop {
 ///     let orders = consumer.recv_batch().await?;

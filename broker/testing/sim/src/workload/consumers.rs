@@ -54,13 +54,11 @@ impl Consumer {
     fn start(&mut self, cx: &mut Cx) {
         let (client, plan) = (self.client, self.plan);
         let rack = plan.rack.map(rack_name);
-        let config = ConsumerConfig {
-            ahead_bytes_max: plan.ahead_bytes,
-            wait_ms_max: plan.wait_ms,
-            bytes_min: plan.bytes_min,
-            rack,
-            ..ConsumerConfig::default()
-        };
+        let mut config = ConsumerConfig::default()
+            .ahead_bytes_max(plan.ahead_bytes)
+            .wait_ms_max(plan.wait_ms)
+            .bytes_min(plan.bytes_min);
+        config.rack = rack;
         let consumer = cx.with_client(client, |engine, _, _| engine.consumer(config));
         for place in cx.places() {
             let position = if plan.from_end { Position::End } else { Position::Beginning };

@@ -251,6 +251,7 @@ impl Groups {
             GroupEvent::Rebalance(Rebalance::Assigned(_)) => cx.count("assignments"),
             GroupEvent::Rebalance(Rebalance::Revoked(_)) => cx.count("revocations"),
             GroupEvent::Rebalance(Rebalance::Lost(_)) => cx.count("memberships lost"),
+            GroupEvent::Rebalance(other) => unreachable!("the workload does not know {other:?}"),
             GroupEvent::Error(error) => self.on_group_error(cx, client, group, error),
         }
         let stalls = !cx.is_ending() && cx.chance(1, 300);

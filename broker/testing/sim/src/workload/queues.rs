@@ -74,7 +74,11 @@ impl Queues {
             // Without renewals, the leases of a stalled worker expire.
             let processing_max = Duration::from_nanos(LEASE * cx.below(4) / 2);
             let queue = number.to_string();
-            self.configs.push(QueueConfig { topic, queue, settings, processing_max });
+            self.configs.push(
+                QueueConfig::named(&topic, &queue)
+                    .settings(settings)
+                    .processing_max(processing_max),
+            );
         }
         let settings = QueueSettings {
             lease_ms: (LEASE / MILLIS) as u32,
@@ -82,7 +86,7 @@ impl Queues {
             ..QueueSettings::default()
         };
         let letters = QueueConfig::named(DEAD_LETTERS, &cx.plan().queues.to_string());
-        self.configs.push(QueueConfig { settings, ..letters });
+        self.configs.push(letters.settings(settings));
     }
 
     pub fn supervisor_work(&mut self, cx: &mut Cx, client: usize) {

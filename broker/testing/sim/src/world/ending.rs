@@ -396,7 +396,8 @@ impl World {
         let client = self.add_client(Role::Verifier, |_| {});
         // Whatever is read, from leaders or from followers, is the same.
         let rack = self.random.chance(1, 2).then(|| rack_name(self.random.below(RACKS)));
-        let config = ConsumerConfig { wait_ms_max: 10, rack, ..ConsumerConfig::default() };
+        let mut config = ConsumerConfig::default().wait_ms_max(10);
+        config.rack = rack;
         let consumer = self.with_client(client, |engine, _, _| engine.consumer(config));
         let mut reads = BTreeMap::new();
         for (place, (log_start, committed_end)) in self.ending.bounds.clone() {

@@ -12,12 +12,11 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use corelog::engine::PartitionOffsets;
 use corelog::group::ResetTo;
 use corelog::queue::{QueueConfig, QueueSettings, QueueStart};
 use corelog::{
-    Admin, CleanupPolicy, ConfigChange, ErrorCode, Offset, Position, TopicChanges, TopicConfig,
-    TopicInfo, TopicSettings,
+    Admin, CleanupPolicy, ConfigChange, ErrorCode, Offset, PartitionOffsets, Position,
+    TopicChanges, TopicConfig, TopicInfo, TopicSettings,
 };
 use corelog_admin::Session;
 use corelog_admin::topic::Topic;
@@ -333,10 +332,7 @@ fn copy_queues(
 
     // All queues must exist first: the policy `queue` removes a record that the existing ones have finished.
     for queue in queues {
-        let config = QueueConfig {
-            settings: queue.settings.clone(),
-            ..QueueConfig::named(topic, &queue.name)
-        };
+        let config = QueueConfig::named(topic, &queue.name).settings(queue.settings.clone());
         admin.create_queue(&config, QueueStart::Beginning)?;
     }
 

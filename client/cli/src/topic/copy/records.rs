@@ -162,7 +162,7 @@ impl<'a> Transfer<'a> {
         let mut sent = 0;
 
         let all = (0..partitions.len() as u32).collect();
-        self.read("copying", partitions, all, |placed| {
+        let read = self.read("copying", partitions, all, |placed| {
             if in_flight.len() == IN_FLIGHT_MAX {
                 in_flight.pop_front().map_or(Ok(()), confirm)?;
             }
@@ -170,10 +170,14 @@ impl<'a> Transfer<'a> {
                 .push_back((send(&producer, topic, placed).map_err(not_stored)?, placed.target));
             sent += 1;
             Ok(ControlFlow::Continue(()))
-        })?;
+        });
 
-        in_flight.into_iter().try_for_each(confirm)?;
-        Ok(sent)
+        let copied = read.and_then(|_| in_flight.into_iter().try_for_each(confirm));
+        if copied.is_err() {
+            // The first error ends the command, and stands for those of the records behind it.
+            _ = self.target.session.client.clone().close();
+        }
+        copied.map(|()| sent)
     }
 
     /// Reads some partitions of the source, each up to its end or until `on_record` breaks.
@@ -305,8 +309,10 @@ fn send(producer: &corelog::Producer, topic: &str, placed: &Placed<'_>) -> Resul
     }
 
     let copy = Record::to(topic).partition(batch.partition).headers(&headers);
-    let copy = copy.timestamp_ms(record.timestamp_ms).level(Durability::QuorumDurable);
-    producer.send(&Record { key: record.key, value: record.value, ..copy })
+    let mut copy = copy.timestamp_ms(record.timestamp_ms).level(Durability::QuorumDurable);
+    copy.key = record.key;
+    copy.value = record.value;
+    producer.send(&copy)
 }
 
 /// Waits for a record, and checks that it has got its offset. All translations rely on that.

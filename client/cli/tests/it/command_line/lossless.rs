@@ -21,11 +21,11 @@ fn json_pipe_copies_ten_thousand_odd_records_field_by_field() {
     let times = [0, -1, 1, i64::MIN, i64::MAX, (1 << 53) + 1, 1_700_000_000_000];
     let headers: Vec<Header<'_>> =
         (0..77).map(|at| Header { name: texts[at / 2 % 7], value: bytes[at % 11] }).collect();
-    let record = |at: usize| Record {
-        key: bytes[at % 11],
-        value: bytes[at / 11 % 11],
-        headers: &headers[at % 73..][..at % 5],
-        ..Record::to("a").partition(at as u32 % 3).timestamp_ms(times[at / 121 % 7])
+    let record = |at: usize| {
+        let mut record = Record::to("a").partition(at as u32 % 3).timestamp_ms(times[at / 121 % 7]);
+        record.key = bytes[at % 11];
+        record.value = bytes[at / 11 % 11];
+        record.headers(&headers[at % 73..][..at % 5])
     };
     for topic in ["a", "b"] {
         client.admin().create_topic(topic, 3).unwrap();

@@ -346,11 +346,9 @@ impl Application {
 
     fn join_group(&mut self, cx: &mut Cx) {
         self.member.get_or_insert_with(|| {
-            let config = GroupConfig {
-                commits: Commits::Manual,
-                processing_max: Duration::from_millis(400),
-                ..GroupConfig::new(GROUPS[0], [PLAIN])
-            };
+            let config = GroupConfig::new(GROUPS[0], [PLAIN])
+                .commits(Commits::Manual)
+                .processing_max(Duration::from_millis(400));
             cx.with_client(self.client, |engine, now, effects| engine.join(now, config, effects))
                 .expect("the settings are valid")
         });

@@ -47,8 +47,7 @@ enum Event {
 fn member() -> Result<()> {
     let Some(application) = Application::open()?.map(Arc::new) else { return Ok(()) };
     let commits = Commits::Every(Duration::from_secs(1));
-    let config =
-        GroupConfig { commits, ..GroupConfig::new(GROUP, [TOPIC]).assume_done_on_next_recv() };
+    let config = GroupConfig::new(GROUP, [TOPIC]).assume_done_on_next_recv().commits(commits);
     let listener = Arc::clone(&application);
     let mut member = application.client.join(config)?.on_rebalance(move |_, change| {
         let event = match change {
@@ -57,6 +56,7 @@ fn member() -> Result<()> {
             }
             Rebalance::Revoked(all) => Event::Revoked(all.len()),
             Rebalance::Lost(_) => Event::Lost,
+            other => unreachable!("the test does not know {other:?}"),
         };
         listener.log((unix_nanos(), event));
     });

@@ -81,7 +81,7 @@ fn groups_keep_their_members_through_a_failover() -> Result<()> {
             let client = brokers.admin_client()?;
             for number in first..first + MEMBERS_PER_CLIENT {
                 let config = GroupConfig::new(&format!("group-{number:05}"), ["work"]);
-                members.push(client.join(GroupConfig { processing_max: Duration::MAX, ..config })?);
+                members.push(client.join(config.processing_max(Duration::MAX))?);
                 // Spreads the heartbeats over their interval, as those of independent programs are.
                 std::thread::sleep(HEARTBEAT_INTERVAL / 10_000);
             }

@@ -30,10 +30,9 @@ fn fill(
 ) -> Result<()> {
     let producer = client.producer();
     for _ in 0..count {
-        producer.send_and_forget(&Record {
-            due: due(),
-            ..Record::to(topic).value(&[7; VALUE_BYTES])
-        })?;
+        let mut record = Record::to(topic).value(&[7; VALUE_BYTES]);
+        record.due = due();
+        producer.send_and_forget(&record)?;
     }
     producer.flush()?;
     ensure!(client.counters().records_failed == 0, "jobs for topic {topic} were not stored");
