@@ -48,6 +48,7 @@ pub struct Leader {
     pub awaited_memory_end: Lsn,
     /// Time of the last progress report to the controller, and the followers that it named as caught up.
     pub last_report: Option<(Monotonic, Vec<BrokerId>)>,
+    appointed_at: Monotonic,
     last_tick: Monotonic,
     /// End of the log at the last tick.
     end_at_tick: Lsn,
@@ -83,6 +84,7 @@ impl Leader {
             quorum_memory_end: Lsn(0),
             awaited_memory_end: Lsn(0),
             last_report: None,
+            appointed_at: now,
             last_tick: now,
             end_at_tick: Lsn(0),
             disk_stall: DiskStall::default(),
@@ -90,6 +92,11 @@ impl Leader {
             append_pause: AppendPause::None,
             confirmation: Confirmation::default(),
         }
+    }
+
+    /// When this replica took the leader role.
+    pub fn appointed_at(&self) -> Monotonic {
+        self.appointed_at
     }
 
     pub fn is_serving(&self) -> bool {

@@ -9,6 +9,7 @@ pub mod fetch;
 mod forwarded;
 pub mod offsets;
 pub mod produce;
+mod sequences;
 mod timestamp_search;
 pub mod transactions;
 pub mod watch;

@@ -2,7 +2,7 @@
 //!
 //! Every refusal in this file is definite: the batch was not appended.
 //!
-//! The dialect of a Kafka client differs in three rules:
+//! The dialect of a Kafka client differs in these rules, and in those of `sequences`:
 //! - Its records are checked just before the append, compressed ones too. A wrong maximum timestamp is corrected.
 //! - Its retry is recognized by sequence and record count alone, since some clients build the batch again.
 //! - Its batch is appended even if the lane has forgotten the producer, since some clients cannot recover from a refusal.
@@ -15,7 +15,7 @@ use corelog_api::{
 use corelog_base::account::Account;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
-use corelog_base::limits::{PRODUCERS_MAX, RETRY_AFTER_MS};
+use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_base::producer::{ProducerEpoch, is_foreign};
 use corelog_log::{AppendError, Body, DedupResult, Log, NewEntry, ProducerInfo, TransactionNumber};
@@ -27,6 +27,7 @@ use corelog_protocol::{Durability, ErrorCode};
 use corelog_replica::Leader;
 
 use super::fetch::Fetches;
+use super::sequences::{self, deduplicate, may_begin_anywhere};
 use super::transactions::{Participants, open_transaction, require_room};
 use crate::hosted::groups::Groups;
 use crate::hosted::queues::Queues;
@@ -361,28 +362,10 @@ impl ProduceHandler<'_> {
         let NewBatch { produce, dialect, checked, batch, .. } = *new;
         let CheckedBatch { record_count, producer, is_query, is_transactional } = checked;
 
-        if cx.now.monotonic > new.deadline() {
-            cx.counters.requests_expired += 1;
-            return Err(NotAppended::Refused(EXPIRED));
-        }
-        if self.groups.is_home(produce.partition) {
-            return Err(NotAppended::Refused(INTERNAL_TOPIC));
-        }
-        if self.lanes[lane].is_refusing_batches() {
-            return Err(NotAppended::Refused(NOT_LEADER));
-        }
-        // Before recovery ends, the log knows no producers and cannot detect duplicates.
-        let log = self.lanes[lane].log();
-        if !log.is_recovered()
-            && let Err(error) = log.check_open()
-        {
-            return Err(NotAppended::Refused(append_refusal(error)));
-        }
+        self.check_lane(cx, lane, new)?;
         let found = self.partitions.get(produce.partition);
         let partition_at = found.map_or(0, |found| found.log_index());
-        if self.lanes[lane].is_commit_backlog_full() {
-            return Err(NotAppended::Refused(COMMIT_BACKLOG_FULL));
-        }
+
         let mut is_producer_unknown = false;
         let open = producer
             .and_then(|producer| open_number(self.lanes[lane].log(), &producer, &new.sender));
@@ -393,6 +376,12 @@ impl ProduceHandler<'_> {
         if let Some(producer) = producer.as_ref().filter(|_| !is_atomic) {
             match deduplicate(self.lanes[lane].log(), producer, new) {
                 DedupResult::New => {}
+                result
+                    if let Some(refusal) =
+                        sequences::kafka_refusal(cx, &self.lanes[lane], new, result) =>
+                {
+                    return Err(refusal.into());
+                }
                 DedupResult::Duplicate(known) => {
                     cx.counters.batches_duplicate += 1;
                     self.acknowledge_duplicate(cx, lane, new, &known);
@@ -405,7 +394,7 @@ impl ProduceHandler<'_> {
                 _ if is_query => {}
                 refused => {
                     cx.counters.batches_out_of_sequence += 1;
-                    return Err(NotAppended::Refused(sequence_refusal(refused)));
+                    return Err(NotAppended::Refused(sequences::refusal(refused)));
                 }
             }
         }
@@ -456,6 +445,37 @@ impl ProduceHandler<'_> {
         }
         self.inspect_and_append(cx, lane, new, entry, is_atomic)?;
         cx.counters.batches_unknown_producer += u64::from(is_producer_unknown);
+        Ok(())
+    }
+
+    /// Refuses a batch that has come too late, or whose lane takes none now.
+    #[inline(always)]
+    fn check_lane(
+        &self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        new: &NewBatch,
+    ) -> Result<(), NotAppended> {
+        if cx.now.monotonic > new.deadline() {
+            cx.counters.requests_expired += 1;
+            return Err(NotAppended::Refused(EXPIRED));
+        }
+        if self.groups.is_home(new.produce.partition) {
+            return Err(NotAppended::Refused(INTERNAL_TOPIC));
+        }
+        if self.lanes[lane].is_refusing_batches() {
+            return Err(NotAppended::Refused(NOT_LEADER));
+        }
+        // Before recovery ends, the log knows no producers and cannot detect duplicates.
+        let log = self.lanes[lane].log();
+        if !log.is_recovered()
+            && let Err(error) = log.check_open()
+        {
+            return Err(NotAppended::Refused(append_refusal(error)));
+        }
+        if self.lanes[lane].is_commit_backlog_full() {
+            return Err(NotAppended::Refused(COMMIT_BACKLOG_FULL));
+        }
         Ok(())
     }
 
@@ -564,30 +584,6 @@ impl ProduceHandler<'_> {
     }
 }
 
-#[inline(always)]
-fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) -> DedupResult {
-    match (new.dialect, new.produce.former) {
-        (Dialect::Native, None) => {
-            log.producers().deduplicate(producer, new.produce.sent_before, &new.sender)
-        }
-        (Dialect::Native, Some(previous)) => {
-            log.producers().deduplicate_resequenced(producer, previous, &new.sender)
-        }
-        // A Kafka client does not say whether it has sent the batch before.
-        (Dialect::Kafka { .. }, _) => {
-            log.producers().deduplicate(&producer.without_crc(), true, &new.sender)
-        }
-    }
-}
-
-/// Whether a batch of an unknown producer is appended with any sequence. Some of Kafka's clients cannot recover from a refusal.
-fn may_begin_anywhere(new: &NewBatch, producer: &ProducerInfo) -> bool {
-    let Dialect::Kafka { follows_unconfirmed, may_join, .. } = new.dialect else { return false };
-    // In version 2 every transaction begins at 0. So this batch has overtaken one that a former leader has refused.
-    let has_overtaken = new.checked.is_transactional && may_join && producer.sequence != 0;
-    !follows_unconfirmed && !has_overtaken
-}
-
 /// The number of the producer's open transaction in the lane. That of another principal does not count.
 #[inline(always)]
 fn open_number(log: &Log, batch: &ProducerInfo, sender: &Account) -> Option<TransactionNumber> {
@@ -686,34 +682,3 @@ const FOLLOWER_DISKS_FULL: Refusal = Refusal {
         "the disks of too many followers are full; nothing was appended",
     )
 };
-
-const _: () = assert!(PRODUCERS_MAX == 100_000, "a refusal below names this bound");
-
-fn sequence_refusal(result: DedupResult) -> Refusal {
-    let refusal = Refusal::new;
-    match result {
-        DedupResult::Gap => refusal(
-            ErrorCode::OutOfOrder,
-            "sequence gap: an earlier batch of this producer is missing; nothing was appended",
-        ),
-        DedupResult::Unknown => refusal(
-            ErrorCode::UnknownProducer,
-            "unknown producer id or epoch: a lane remembers at most 100,000 pairs of producer and \
-             partition, for a day, and none after corruption; see the counters `producers_max` \
-             and `producers_evicted`",
-        ),
-        DedupResult::Mismatch => refusal(
-            ErrorCode::DuplicateMismatch,
-            "this sequence was already used for other records; nothing was appended",
-        ),
-        DedupResult::Fenced => refusal(
-            ErrorCode::ProducerFenced,
-            "the producer is fenced: a later epoch of its id has written",
-        ),
-        DedupResult::DuplicateForgotten => refusal(
-            ErrorCode::DuplicateForgotten,
-            "duplicate: appended before, but its offset is no longer known",
-        ),
-        DedupResult::New | DedupResult::Duplicate(_) => unreachable!("these are no refusals"),
-    }
-}

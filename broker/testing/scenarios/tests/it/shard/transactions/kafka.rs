@@ -103,6 +103,14 @@ impl Kafka {
         (answer.error_code, answer.base_offset)
     }
 
+    /// Sends a batch over a new connection, and returns the error of the response.
+    fn send_batch(&mut self, batch: &[u8]) -> KafkaError {
+        let leader = self.scene.connect_kafka(1);
+        let response =
+            self.scene.kafka_call(leader, PRODUCE_V1, &kafka_produce("t", self.index, batch));
+        response.responses[0].partition_responses[0].error_code
+    }
+
     fn add_and_produce(&mut self, text: &str) {
         self.add();
         assert_eq!(self.produce(PRODUCE_V1, text).0, KafkaError::NONE);
@@ -335,4 +343,32 @@ fn librdkafka_is_woken_by_a_closed_connection_only_if_it_stands_still_after_addi
     kafka.become_librdkafka();
     assert_eq!(disconnects_after(&mut kafka, true), 0);
     assert_eq!(disconnects_after(&mut kafka, false), 1);
+}
+
+/// librdkafka uses the sequence of an unanswered batch again after an abort. Its commit would succeed without the record.
+#[test]
+fn batch_is_no_duplicate_of_an_aborted_one() {
+    let mut kafka = Kafka::new();
+    let batch = kafka.producer.batch(kafka.partition, &["copied"]);
+    kafka.add();
+    assert_eq!([(); 2].map(|()| kafka.send_batch(&batch)), [KafkaError::NONE; 2]);
+    assert_eq!(kafka.end(V1, false), KafkaError::NONE);
+
+    kafka.add();
+    assert_eq!(kafka.send_batch(&batch), KafkaError::INVALID_TXN_STATE);
+    kafka.add_and_produce("pipelined behind it");
+    assert_eq!(kafka.send_batch(&batch), KafkaError::INVALID_TXN_STATE);
+}
+
+/// The missing batch has gone to a former leader, so no connection of this one has seen it.
+#[test]
+fn gap_is_retriable_while_the_leader_is_new() {
+    let mut kafka = Kafka::new();
+    let send = |kafka: &mut Kafka, sequence| kafka.send_batch(&batch_of((7, 0, sequence), "x", 1));
+    let (stored, try_again) = (KafkaError::NONE, KafkaError::NOT_ENOUGH_REPLICAS);
+    let errors = [0, 2, 2, 1, 2].map(|sequence| send(&mut kafka, sequence));
+    assert_eq!(errors, [stored, try_again, try_again, stored, stored]);
+
+    kafka.scene.pass(Nanos::from_secs(75));
+    assert_eq!(send(&mut kafka, 4), KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER);
 }

@@ -1,0 +1,116 @@
+//! Deduplicates batches by producer sequence, with the rules of each dialect.
+
+use corelog_api::refusal::OVERLOADED;
+use corelog_api::{Dialect, Refusal};
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::PRODUCERS_MAX;
+use corelog_log::{DedupResult, Log, ProducerInfo};
+use corelog_protocol::ErrorCode;
+
+use crate::Cx;
+use crate::lanes::batch::NewBatch;
+use crate::lanes::lane::Lane;
+
+/// Time that a producer may wait for a former leader to answer. librdkafka's `socket.timeout.ms` is a minute.
+const GAP_RETRY_WINDOW: Nanos = Nanos::from_secs(75);
+
+const GAP_AFTER_LEADER_CHANGE: Refusal = Refusal {
+    message: "an earlier batch of this producer has not reached the new leader: send both again; nothing was appended",
+    ..OVERLOADED
+};
+
+const OF_ENDED_TRANSACTION: Refusal = Refusal::new(
+    ErrorCode::InvalidTransactionState,
+    "an ended transaction has used this sequence: abort, and continue in a new epoch; nothing was appended",
+);
+
+#[inline(always)]
+pub(super) fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) -> DedupResult {
+    match (new.dialect, new.produce.former) {
+        (Dialect::Native, None) => {
+            log.producers().deduplicate(producer, new.produce.sent_before, &new.sender)
+        }
+        (Dialect::Native, Some(previous)) => {
+            log.producers().deduplicate_resequenced(producer, previous, &new.sender)
+        }
+        // A Kafka client does not say whether it has sent the batch before.
+        (Dialect::Kafka { .. }, _) => {
+            log.producers().deduplicate(&producer.without_crc(), true, &new.sender)
+        }
+    }
+}
+
+/// Whether a batch of an unknown producer is appended with any sequence. Some of Kafka's clients cannot recover from a refusal.
+pub(super) fn may_begin_anywhere(new: &NewBatch, producer: &ProducerInfo) -> bool {
+    let Dialect::Kafka { follows_unconfirmed, may_join, .. } = new.dialect else { return false };
+    // In version 2 every transaction begins at 0. So this batch has overtaken one that a former leader has refused.
+    let has_overtaken = new.checked.is_transactional && may_join && producer.sequence != 0;
+    !follows_unconfirmed && !has_overtaken
+}
+
+/// Replaces an answer after which a Kafka client would lose a record, or store one twice.
+#[cold]
+pub(super) fn kafka_refusal(
+    cx: &Cx<'_>,
+    lane: &Lane,
+    new: &NewBatch,
+    result: DedupResult,
+) -> Option<Refusal> {
+    let Dialect::Kafka { follows_unconfirmed, .. } = new.dialect else { return None };
+    let batch = new.checked.producer?;
+
+    // The missing batch may be with the former leader. Told of a gap, librdkafka would raise its epoch, and repeat its
+    // unanswered batches. Behind an unconfirmed batch, the connection's `Unconfirmed::awaits_retry` picks the error.
+    if result == DedupResult::Gap {
+        let is_leader_new = lane
+            .leader()
+            .is_some_and(|leader| cx.now.monotonic < leader.appointed_at() + GAP_RETRY_WINDOW);
+        return (is_leader_new && !follows_unconfirmed).then_some(GAP_AFTER_LEADER_CHANGE);
+    }
+
+    // After an abort, librdkafka gives the sequence of an unanswered batch to other records. Only a batch of the open
+    // transaction can have a retry. Storing this one would be wrong too: it may be a late copy of the aborted batch.
+    let open = lane
+        .log()
+        .transactions()
+        .get(batch.producer)
+        .filter(|transaction| transaction.outcome.is_none());
+    let first_open = open.and_then(|transaction| transaction.first_offset(batch.partition));
+    let is_of_ended = match result {
+        DedupResult::Duplicate(known) => first_open.is_none_or(|first| known.base_offset < first),
+        DedupResult::Mismatch | DedupResult::DuplicateForgotten => first_open.is_none(),
+        _ => false,
+    };
+    (new.checked.is_transactional && is_of_ended).then_some(OF_ENDED_TRANSACTION)
+}
+
+const _: () = assert!(PRODUCERS_MAX == 100_000, "a refusal below names this bound");
+
+pub(super) fn refusal(result: DedupResult) -> Refusal {
+    let refusal = Refusal::new;
+    match result {
+        DedupResult::Gap => refusal(
+            ErrorCode::OutOfOrder,
+            "sequence gap: an earlier batch of this producer is missing; nothing was appended",
+        ),
+        DedupResult::Unknown => refusal(
+            ErrorCode::UnknownProducer,
+            "unknown producer id or epoch: a lane remembers at most 100,000 pairs of producer and \
+             partition, for a day, and none after corruption; see the counters `producers_max` \
+             and `producers_evicted`",
+        ),
+        DedupResult::Mismatch => refusal(
+            ErrorCode::DuplicateMismatch,
+            "this sequence was already used for other records; nothing was appended",
+        ),
+        DedupResult::Fenced => refusal(
+            ErrorCode::ProducerFenced,
+            "the producer is fenced: a later epoch of its id has written",
+        ),
+        DedupResult::DuplicateForgotten => refusal(
+            ErrorCode::DuplicateForgotten,
+            "duplicate: appended before, but its offset is no longer known",
+        ),
+        DedupResult::New | DedupResult::Duplicate(_) => unreachable!("these are no refusals"),
+    }
+}
