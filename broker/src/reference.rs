@@ -82,7 +82,8 @@ fn effect(key: ConfigKey) -> &'static str {
              `log.retention_ms` replaces the default for new topics."
         }
         ConfigKey::RETENTION_BYTES => {
-            "Size up to which each partition is kept, exact to one segment. -1 is unlimited."
+            "Size up to which each partition is kept. It may exceed that by the same size again, or \
+             by a second of its writes, but by no more than one segment. -1 is unlimited."
         }
         ConfigKey::DELETE_RETENTION_MS => {
             "Time for which a tombstone stays after the older values of its key have left all \
@@ -95,7 +96,8 @@ fn effect(key: ConfigKey) -> &'static str {
             "Records of this age are due for compaction, whatever the rewrite costs."
         }
         ConfigKey::MAX_MESSAGE_BYTES => {
-            "The largest batch, after compression. Values above 15.8 MiB count as that."
+            "The largest batch, after compression. Values above 15.8 MiB count as that, with a \
+             warning. Corelog's own client is also limited by `network.frame_bytes_max`."
         }
         ConfigKey::MESSAGE_TIMESTAMP_TYPE => {
             "With `LogAppendTime`, readers get the time of the append as a record's timestamp."
@@ -132,6 +134,11 @@ fn effect(key: ConfigKey) -> &'static str {
         }
         ConfigKey::MIN_CLEANABLE_DIRTY_RATIO => {
             "The part of a partition that must be new before it is compacted again."
+        }
+        ConfigKey::SEGMENT_MS => {
+            "If it is set, the interval of forced compactions, rounded down to a multiple of 30 s, and at \
+             least 30 s. One runs if the superseded share of a partition reaches \
+             `min.cleanable.dirty.ratio`. Retention never waits for it."
         }
         ConfigKey::KAFKA_FACTOR => {
             "The most replicas that Kafka's port lists for a partition. It does not change the \

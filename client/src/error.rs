@@ -33,7 +33,7 @@ pub enum Error {
     /// The record exceeds a limit of the broker.
     #[error(
         "the record is too large: it takes {bytes} bytes and the broker accepts {bytes_max}; see its setting \
-         `network.frame_bytes_max`"
+         `network.frame_bytes_max`, which limits this client even if the topic's `max.message.bytes` is higher"
     )]
     RecordTooLarge {
         /// Size of a batch with this record alone, after compression.
@@ -193,7 +193,8 @@ pub struct Refusal {
 
 impl Refusal {
     /// A refusal without hint and message.
-    pub(crate) fn new(code: ErrorCode) -> Self {
+    #[must_use]
+    pub fn new(code: ErrorCode) -> Self {
         Self { code, retry_after_ms: 0, message: Box::from(""), denial: None }
     }
 

@@ -30,7 +30,7 @@ pub struct TopicConfig {
 pub enum NoEffect {
     /// The config only tunes Kafka's files. A broker accepts it.
     Harmless(&'static str),
-    /// The topic may take more space than its owner expects. A broker accepts the value, with a warning.
+    /// The topic may take more space or smaller batches than its owner expects. A broker accepts the value, with a warning.
     Costly(&'static str),
     /// A broker refuses the value. A topic has it only if an earlier release has stored it.
     Refused(&'static str),
@@ -42,6 +42,7 @@ impl NoEffect {
     pub fn of(name: &str, value: &str, has_bucket: bool) -> Option<Self> {
         Some(match (name, value) {
             ("compression.type", "producer")
+            | ("segment.ms", _)
             | ("local.retention.bytes" | "local.retention.ms", "-2")
             | ("unclean.leader.election.enable", "false")
             | ("remote.storage.enable" | "remote.log.copy.disable", "false") => return None,
@@ -56,6 +57,13 @@ impl NoEffect {
             ("remote.log.copy.disable" | "remote.log.delete.on.disable", "true") if has_bucket => {
                 Self::Costly(
                     "the bucket keeps a copy of every topic, because restore points need it",
+                )
+            }
+            ("max.message.bytes", _)
+                if value.parse().is_ok_and(|bytes: u64| bytes > MESSAGE_BYTES_HARD) =>
+            {
+                Self::Costly(
+                    "a batch has at most 15.8 MiB, so put larger values into an object store",
                 )
             }
             ("unclean.leader.election.enable", _) => Self::Refused(
@@ -90,6 +98,9 @@ impl NoEffect {
         }
     }
 }
+
+/// The largest batch that a broker stores: a frame, less the room for the rest of a fetch reply.
+const MESSAGE_BYTES_HARD: u64 = (16 << 20) - (128 << 10);
 
 const SHARED_FILES: &str = "partitions share their files, which the broker sizes by itself";
 

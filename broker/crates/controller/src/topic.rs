@@ -232,6 +232,11 @@ impl Topic {
         (ratio * 1_000.0).round() as u16
     }
 
+    /// The config `segment.ms`, if the topic sets it.
+    pub fn segment_ms(&self) -> Option<u64> {
+        self.configs.get(ConfigKey::SEGMENT_MS)?.parse().ok()
+    }
+
     /// How much of each partition stays on the disks if the cluster has a bucket. `None`: all of it.
     pub fn local_retention(&self) -> Option<LocalRetention> {
         if self.configs.get(ConfigKey::REMOTE_STORAGE_ENABLE) == Some("false") {

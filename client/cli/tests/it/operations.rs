@@ -275,17 +275,16 @@ fn protected_topic_is_deleted_by_neither_front_end_until_the_protection_is_lifte
 #[test]
 fn config_without_effect_is_marked_and_a_costly_one_warns() {
     let Some(host) = Host::start() else { return };
-    let configs =
-        "--config compression.type=zstd --config segment.ms=5 --config retention.ms=9000000000";
+    let configs = "--config compression.type=zstd --config segment.jitter.ms=5 --config retention.ms=9000000000";
     let warnings = host.run(&format!("topic create marked {configs}")).stderr;
     assert!(warnings.contains("compression.type has no effect"), "{warnings}");
-    assert!(!warnings.contains("segment.ms"), "{warnings}");
+    assert!(!warnings.contains("segment.jitter.ms"), "{warnings}");
 
     let described = host.run("topic describe marked").stdout;
-    assert!(described.contains("segment.ms=5 (without effect)"), "{described}");
+    assert!(described.contains("segment.jitter.ms=5 (without effect)"), "{described}");
     let (_, answer) = host.http("GET", "topic/describe?topic=marked", "");
     let marked: Vec<_> = answer["configs_without_effect"].as_object().unwrap().keys().collect();
-    assert_eq!(marked, ["compression.type", "segment.ms"]);
+    assert_eq!(marked, ["compression.type", "segment.jitter.ms"]);
 }
 
 #[test]

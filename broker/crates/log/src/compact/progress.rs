@@ -139,6 +139,23 @@ impl Progress {
             && removed_bytes >= (clean_bytes + self.superseded_bytes()) / 2
     }
 
+    /// Whether enough is superseded, and a period of `rewrite_every_ms` has ended since the last round.
+    pub fn is_rewrite_due(&self, policy: Compaction, since_round_ms: std::ops::Range<i64>) -> bool {
+        /// A rewrite may end the lane's active segment. All partitions share the ends of these steps, and so the rewrites.
+        const STEP_MS: u64 = 30_000;
+
+        let Some(every_ms) = policy.rewrite_every_ms else { return false };
+        let period_ms = ((every_ms / STEP_MS).max(1) * STEP_MS).cast_signed();
+        let is_new_period =
+            since_round_ms.end.div_euclid(period_ms) > since_round_ms.start.div_euclid(period_ms);
+
+        let superseded = self.superseded_bytes();
+        let scanned = self.findings.clean_bytes + superseded;
+        is_new_period
+            && superseded > 0
+            && 1_000 * superseded >= u64::from(policy.dirty_permille_min) * scanned
+    }
+
     /// A round reads the whole partition. So it waits until enough of that is new, as with Kafka's dirty ratio,
     /// or until half of the time is used that the greatest lag allows.
     pub fn is_round_due(

@@ -137,11 +137,13 @@ impl RoundPlanner<'_> {
             _ => {}
         }
 
-        if begins_round {
+        // In Kafka such records would go with the partition's own segment. The lane's may stay open for much longer.
+        let is_rewrite_due = progress.is_rewrite_due(policy, point.time_max..time_max);
+        if begins_round || is_rewrite_due {
             self.begin_round(point, partition, time_max);
             // A greatest lag promises that old values leave the disk, whether or not that frees
             // much space.
-            if policy.lag_ms_max.is_some() {
+            if policy.lag_ms_max.is_some() || is_rewrite_due {
                 point.strict_round = self.new_round();
             }
         }

@@ -169,6 +169,7 @@ impl Retainer {
     }
 
     /// The partition's batches in a sealed segment expire together, once the later ones have `kept` bytes.
+    /// In the active segment they expire point by point. So a small limit does not wait for the lane's large segment.
     fn expire_by_size(&mut self, segments: &Segments, partition: &Partition, kept: u64) {
         let mut rest = partition.bytes.saturating_sub(partition.expiry.bytes);
         if rest <= kept {
@@ -180,6 +181,13 @@ impl Retainer {
                 return;
             }
             self.request(partition, Offset(part.next));
+        }
+
+        if let Some(active) = segments.active()
+            && let Some(part) = active.active_part(partition)
+            && let Some(start) = active.offset_with_bytes_behind(&part, kept)
+        {
+            self.request(partition, Offset(start));
         }
     }
 

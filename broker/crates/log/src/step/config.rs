@@ -32,6 +32,8 @@ pub struct Compaction {
     pub tombstone_ms: u64,
     /// Without a greatest lag, a round waits until this part of the partition is new, in thousandths.
     pub dirty_permille_min: u16,
+    /// Interval of forced rewrites, in whole steps of 30 s. One runs if the superseded share reaches the dirty ratio.
+    pub rewrite_every_ms: Option<u64>,
 }
 
 /// Which records the cleaner removes from the middle of a partition.

@@ -35,6 +35,8 @@ const _: () =
 struct ChainedPoint {
     point: IndexPoint,
     previous: u32,
+    /// Stored bytes of the partition in this segment, in front of the point.
+    bytes_before: u32,
 }
 
 /// The segment that takes commits.
@@ -201,7 +203,7 @@ impl ActiveSegment {
             state.points += 1;
             state.bytes_since_point = 0;
             state.point_time = entry.time;
-            self.points.push(ChainedPoint { point, previous });
+            self.points.push(ChainedPoint { point, previous, bytes_before: state.bytes as u32 });
         }
 
         // The batch extends the partition's part, and its latest point.
@@ -216,6 +218,17 @@ impl ActiveSegment {
         }
         point.time = point.time.max(entry.time);
         point.timestamp_max = point.timestamp_max.max(entry.timestamp_max);
+    }
+
+    /// Offset of the latest index point that is followed by at least `bytes` of this partition.
+    pub fn offset_with_bytes_behind(&self, state: &ActivePart, bytes: u64) -> Option<u64> {
+        let before_max = state.bytes.checked_sub(bytes)?;
+        // The first point has no bytes in front of it, so the walk ends there at the latest.
+        let mut chained = self.points.get(state.last_point as usize)?;
+        while u64::from(chained.bytes_before) > before_max {
+            chained = self.points.get(chained.previous as usize)?;
+        }
+        Some(chained.point.offset)
     }
 
     /// The points of a partition, latest first.

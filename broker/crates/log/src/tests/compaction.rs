@@ -14,6 +14,7 @@ const STRICT: Compaction = Compaction {
     lag_ms_max: Some(5_000),
     tombstone_ms: 60_000,
     dirty_permille_min: 500,
+    rewrite_every_ms: None,
 };
 
 fn put(rig: &mut Rig, key: u64, value: Option<&[u8]>) {
@@ -82,6 +83,22 @@ fn partition_is_compacted_again_once_its_dirty_ratio_is_reached() {
         (0..35).for_each(|key| put(&mut rig, key, Some(&[2; 3_000])));
         settle(&mut rig, 150);
         assert_eq!(offsets(&mut rig)[0] > 0, is_compacted, "{dirty_permille_min}");
+    }
+}
+
+#[test]
+fn small_partition_is_compacted_within_the_active_segment_once_in_each_period() {
+    for (rewrite_every_ms, left) in [(None, 6), (Some(1_000), 2)] {
+        let mut rig = Rig::fresh();
+        let compaction = Compaction { lag_ms_max: None, rewrite_every_ms, ..STRICT };
+        rig.log.set_thinning(P, Some(Thinning::ByKey(compaction)));
+        (0..6).for_each(|offset| put(&mut rig, offset % 2, Some(&[1; 100])));
+        settle(&mut rig, 90);
+        assert_eq!(offsets(&mut rig).len(), left);
+
+        let end = rig.log.next_lsn();
+        settle(&mut rig, 90);
+        assert_eq!(rig.log.next_lsn(), end, "a compacted partition is left alone");
     }
 }
 

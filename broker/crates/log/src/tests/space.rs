@@ -110,6 +110,21 @@ fn retention_by_size_keeps_at_least_the_configured_bytes() {
 }
 
 #[test]
+fn size_limit_far_below_a_segment_holds_before_the_segment_is_sealed() {
+    let large =
+        crate::LogConfig { segment_bytes: 4 << 20, segment_bytes_first: 4 << 20, ..config() };
+    let mut rig = Rig::started(large, Disk::new());
+    rig.log.open_partition(P, Retention { age_ms: None, bytes: Some(100_000) });
+    rig.commit_each(P, 0..300, 3_000);
+    (0..5).for_each(|_| rig.pass(1_100));
+
+    let bounds = rig.log.partition(P).unwrap();
+    let kept = (bounds.next_offset.0 - bounds.log_start.0) * 3_064;
+    assert!((100_000..100_000 + 65_536).contains(&kept), "{kept}");
+    rig.stop();
+}
+
+#[test]
 fn deleted_partitions_do_not_enlarge_later_segments() {
     let mut rig = Rig::fresh();
     let retention = Retention { age_ms: Some(1), bytes: None };

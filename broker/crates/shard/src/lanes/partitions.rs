@@ -276,7 +276,13 @@ pub(crate) fn open_in_log(log: &mut Log, partition: PartitionId, topic: &Topic) 
     }
     let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = cleanup;
     let dirty_permille_min = topic.dirty_permille_min();
-    let compaction = Compaction { lag_ms_min, lag_ms_max, tombstone_ms, dirty_permille_min };
+    let compaction = Compaction {
+        lag_ms_min,
+        lag_ms_max,
+        tombstone_ms,
+        dirty_permille_min,
+        rewrite_every_ms: topic.segment_ms(),
+    };
     let thinning = match policy {
         CleanupPolicy::Delete => None,
         CleanupPolicy::Compact | CleanupPolicy::CompactDelete => Some(Thinning::ByKey(compaction)),

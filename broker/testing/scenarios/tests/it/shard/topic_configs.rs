@@ -75,7 +75,7 @@ const KAFKA_CONFIGS: [(&str, &str, Fate); 38] = [
     ("segment.bytes", "1048576", Marked),
     ("segment.index.bytes", "5", Marked),
     ("segment.jitter.ms", "5", Marked),
-    ("segment.ms", "5", Marked),
+    ("segment.ms", "5", Obeyed(COMPACTION, "small_partition_is_compacted_within_the_active_segment_once_in_each_period")),
     ("unclean.leader.election.enable", "true", Refused),
 ];
 
@@ -183,4 +183,12 @@ fn new_topic_gets_the_operators_retention_unless_it_has_its_own_or_none() {
         world.call(client, 1, &TopicAlter { name: "own".into(), changes, configs, timeout_ms: 0 });
         assert_eq!(world.describe(client, "own").settings.retention_ms, after_deletion);
     }
+}
+
+#[test]
+fn message_limit_above_the_largest_batch_gets_a_warning() {
+    let largest = corelog_base::limits::BODY_BYTES_HARD;
+    let effects = [largest, largest + 1]
+        .map(|bytes| NoEffect::of("max.message.bytes", &bytes.to_string(), false));
+    assert!(matches!(effects, [None, Some(NoEffect::Costly(_))]));
 }
