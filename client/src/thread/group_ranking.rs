@@ -22,6 +22,8 @@ pub struct Lag {
     pub records: u64,
     /// Maximum of the known [`PartitionLag::lag_time`]s.
     pub time: Duration,
+    /// A partition has a lag of unknown age, as when its records are only in the bucket.
+    pub has_unknown_time: bool,
     /// Sum of [`PartitionLag::lost`].
     pub lost: u64,
 }
@@ -43,6 +45,7 @@ impl Lag {
         Self {
             records: self.records.saturating_add(other.records),
             time: self.time.max(other.time),
+            has_unknown_time: self.has_unknown_time || other.has_unknown_time,
             lost: self.lost.saturating_add(other.lost),
         }
     }
@@ -53,6 +56,7 @@ impl From<&PartitionLag> for Lag {
         Self {
             records: partition.lag.unwrap_or(0),
             time: partition.lag_time.unwrap_or_default(),
+            has_unknown_time: partition.lag > Some(0) && partition.lag_time.is_none(),
             lost: partition.lost,
         }
     }
@@ -68,9 +72,17 @@ impl RankedGroup {
     /// Greater for a group that needs more attention. Whole seconds keep the order of groups that keep up from changing
     /// with every call.
     fn urgency(&self) -> impl Ord + use<> {
-        let Lag { records, time, lost } = self.lag().unwrap_or_default();
+        let Lag { records, time, has_unknown_time, lost } = self.lag().unwrap_or_default();
         let is_stuck = self.group.state == GroupState::Stuck;
-        (is_stuck, time.as_secs(), records, self.topics.is_none(), lost > 0, self.group.members > 0)
+        (
+            is_stuck,
+            has_unknown_time,
+            time.as_secs(),
+            records,
+            self.topics.is_none(),
+            lost > 0,
+            self.group.members > 0,
+        )
     }
 }
 
@@ -83,7 +95,8 @@ struct Lookups {
 }
 
 impl AsyncAdmin {
-    /// Looks up the lag of these groups, and sorts them: stuck groups first, then by lag in seconds, then by lag in
+    /// Looks up the lag of these groups, and sorts them: stuck groups first, then those with a lag of unknown age,
+    /// then by lag in seconds, then by lag in
     /// records. Groups whose lag is unknown come before those without a lag.
     ///
     /// No further request is sent after `time_max`. The lag of the remaining groups is then unknown.

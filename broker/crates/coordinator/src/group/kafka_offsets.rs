@@ -119,7 +119,7 @@ impl GroupHandler<'_> {
     }
 
     /// Fails for classic members whose data names no topics: they may be using any offset.
-    fn subscribed_topics(&self) -> Result<BTreeSet<TopicId>, GroupError> {
+    pub(super) fn subscribed_topics(&self) -> Result<BTreeSet<TopicId>, GroupError> {
         if self.group.classic.has_members() {
             let names = self.group.classic.subscribed_topics().ok_or(NOT_EMPTY)?;
             let existing = names.into_iter().filter_map(|name| self.cx.metadata.topic(name));

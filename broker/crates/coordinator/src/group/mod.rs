@@ -43,6 +43,7 @@ mod handler;
 mod heartbeat;
 mod kafka;
 mod kafka_offsets;
+mod left_topics;
 mod pattern;
 mod prune;
 mod range;
@@ -340,7 +341,9 @@ impl Coordinator {
     fn sweep_group(&mut self, cx: &Context<'_>, journal: &mut Journal, name: &str) {
         let backlog_before = journal.backlog();
         self.change(name, |group| {
-            GroupHandler { group, journal, cx }.refresh();
+            let mut handler = GroupHandler { group, journal, cx };
+            handler.refresh();
+            handler.expire_left_topics();
             group.watch_coverage(cx);
         });
         cx.budget.spend((journal.backlog() - backlog_before) * ITEM_UNITS);

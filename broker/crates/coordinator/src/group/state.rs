@@ -14,6 +14,7 @@ use corelog_protocol::message::{CommittedOffset, Subscription};
 use super::ConnectionId;
 use super::classic::Classic;
 use super::coverage::{Coverage, Subscribed};
+use super::left_topics::LeftTopics;
 use super::record::{Header, Ownership, Record, Registration};
 use super::selection::{Pause, SelectionId, Selections};
 use super::setbacks::{Removal, Setbacks};
@@ -64,6 +65,7 @@ pub struct Group {
     /// Lower bound of the deadlines of all members. `None`: the group had no members at the last look.
     pub deadline_min: Option<Monotonic>,
     pub setbacks: Setbacks,
+    pub left_topics: LeftTopics,
     /// Estimate of the heap bytes of this group, without the parts that [`Self::total_bytes`] adds.
     pub bytes: usize,
 }
@@ -185,6 +187,7 @@ impl Group {
             // The first refresh looks at all members, also at replayed ones.
             deadline_min: Some(Monotonic(0)),
             setbacks: Setbacks::default(),
+            left_topics: LeftTopics::default(),
         }
     }
 
@@ -283,6 +286,7 @@ impl Group {
             }
             Record::Offset(committed) => {
                 self.offsets_bytes += offset_bytes(committed);
+                self.left_topics.on_committed(committed.partition);
                 let old = self.offsets.insert(committed.partition, Arc::clone(committed));
                 self.offsets_bytes -= old.as_deref().map_or(0, offset_bytes);
             }

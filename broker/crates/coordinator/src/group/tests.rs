@@ -289,3 +289,27 @@ fn offsets_are_refused_until_the_coordinator_knows_their_partitions() {
     let Ok(GroupReply::Offsets(reply)) = scene.ask(request) else { panic!("no offsets") };
     assert_eq!(reply.partitions.len(), 7);
 }
+
+#[test]
+fn offset_of_a_topic_expires_a_retention_period_after_the_live_group_has_left_it() {
+    let mut scene = Scene::new();
+    let [mut owner] = scene.stable(["a"]);
+    let offsets = vec![CommittedOffset { partition: owned(&owner)[0], ..Default::default() }];
+    let commit = GroupCommit { group: "g".into(), member: "a".into(), epoch: owner.epoch, offsets };
+    scene.ask(GroupRequest::Commit(commit)).unwrap();
+
+    let mut offsets_after = |days: u64, topic: &str| {
+        owner.subscription =
+            Some(Subscription { topics: vec![topic.into()], pattern: String::new() });
+        for _ in 0..days * 24 * 120 {
+            scene.ms += 30_000;
+            scene.beat(&mut owner).unwrap();
+            scene.run(|coordinator, cx, journal| coordinator.sweep(cx, journal));
+        }
+        scene.coordinator.groups["g"].offsets.len()
+    };
+    assert_eq!(
+        [offsets_after(8, "t"), offsets_after(6, "other"), offsets_after(2, "other")],
+        [1, 1, 0]
+    );
+}
