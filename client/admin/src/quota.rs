@@ -136,6 +136,9 @@ input! {
         /// Requests per second, on each broker. Each batch is one. Heartbeats, commits and acknowledgments are free.
         #[arg(long, value_name = "NUMBER")]
         requests: Option<u64>,
+        /// Estimated processor time for requests, in percent of one core, on each broker.
+        #[arg(long, value_name = "NUMBER")]
+        cpu_percent: Option<u64>,
         /// Open connections of a user, on each broker. A client has one for each shard that it uses.
         #[arg(long, value_name = "NUMBER")]
         connections: Option<u64>,
@@ -167,6 +170,7 @@ impl SetQuotas {
             QuotaKind::BytesIn => self.bytes_in.map(|size| size.bytes),
             QuotaKind::BytesOut => self.bytes_out.map(|size| size.bytes),
             QuotaKind::Requests => self.requests,
+            QuotaKind::CpuPercent => self.cpu_percent,
             QuotaKind::Connections => self.connections,
             QuotaKind::ProducerIds => self.producer_ids,
             QuotaKind::Partitions => self.partitions,

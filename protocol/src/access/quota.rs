@@ -28,11 +28,13 @@ pub enum QuotaKind {
     Partitions = 6,
     /// Bytes of the records that some topics keep together, in the whole cluster. Each record counts once.
     Disk = 7,
+    /// Estimated processor time for requests, in percent of one core. Kafka calls this `request_percentage`.
+    CpuPercent = 8,
 }
 
 impl QuotaKind {
     /// All kinds, ordered by number.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::BytesIn,
         Self::BytesOut,
         Self::Requests,
@@ -40,6 +42,7 @@ impl QuotaKind {
         Self::ProducerIds,
         Self::Partitions,
         Self::Disk,
+        Self::CpuPercent,
     ];
 
     /// Returns the kind with this number.
@@ -65,6 +68,7 @@ impl QuotaKind {
             Self::ProducerIds => "producer-ids",
             Self::Partitions => "partitions",
             Self::Disk => "disk",
+            Self::CpuPercent => "cpu-percent",
         }
     }
 }

@@ -50,6 +50,7 @@ fn limit_text(quota: &Quota) -> String {
         QuotaKind::BytesIn | QuotaKind::BytesOut => units::rate(quota.limit),
         QuotaKind::Disk => units::bytes(quota.limit),
         QuotaKind::Requests => format!("{}/s", units::count(quota.limit)),
+        QuotaKind::CpuPercent => format!("{} %", quota.limit),
         QuotaKind::ProducerIds => format!("{}/min", units::count(quota.limit)),
         QuotaKind::Connections | QuotaKind::Partitions => units::count(quota.limit),
     }

@@ -34,10 +34,11 @@ const USER_PREFIX: &str = "User:";
 /// Estimate of the memory for one quota or one result in a response.
 const RESULT_BYTES: usize = 768;
 
-/// The first two keys are Kafka's. The remaining quotas exist only in Corelog.
-const KEYS: [(QuotaKind, &str); 6] = [
+/// The first three keys are Kafka's. The remaining quotas exist only in Corelog.
+const KEYS: [(QuotaKind, &str); 7] = [
     (QuotaKind::BytesIn, "producer_byte_rate"),
     (QuotaKind::BytesOut, "consumer_byte_rate"),
+    (QuotaKind::CpuPercent, "request_percentage"),
     (QuotaKind::Requests, "request_rate"),
     (QuotaKind::Connections, "connection_count"),
     (QuotaKind::ProducerIds, "producer_ids_per_minute"),

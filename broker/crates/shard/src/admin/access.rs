@@ -7,7 +7,7 @@ use corelog_api::{AdminRequest, Refusal};
 use corelog_controller::Change;
 use corelog_controller::access::{AccessTable, Credentials};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::access::QuotaEntity;
+use corelog_protocol::access::{Quota, QuotaEntity, QuotaKind};
 use corelog_protocol::message::{
     ACCESS_ENTRY_BYTES_MAX, ACCESS_PAGE_MAX, AccessChange, AccessDescribe, AccessDescribeReply,
     AccessEdit, AccessQuestion, AccessSubject, AdminCall, UserInfo,
@@ -20,6 +20,11 @@ const NEVER_MATCHES: Refusal = Refusal::new(
     "no certificate can have this name under the brokers' `tls.principal`, so it would never match: \
      with \"cn\" write CN=shop, with \"uri\" URI=..., with \"DEFAULT\" the whole subject, like \
      CN=shop,OU=prod,O=acme, and with mapping rules their result",
+);
+
+const CPU_QUOTA_NEEDS_UPGRADE: Refusal = Refusal::new(
+    ErrorCode::UpgradeRequired,
+    "the quota cpu-percent needs cluster version 4: see `corelog cluster upgrade`",
 );
 
 /// Refuses a request about users or rules in a cluster without a key, whatever the state of its metadata.
@@ -40,6 +45,19 @@ pub(crate) fn check_enabled(cx: &Cx<'_>, request: &AdminRequest) -> Result<(), R
 pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusal> {
     table(cx)?;
     change.edits.iter().try_for_each(|edit| check_certificate_name(cx, edit))?;
+
+    // A broker of an earlier release could not read the command.
+    let is_of_version_4 = |edit: &AccessEdit| {
+        use QuotaKind::CpuPercent;
+        matches!(
+            edit,
+            AccessEdit::SetQuota(Quota { kind: CpuPercent, .. })
+                | AccessEdit::RemoveQuota { kind: CpuPercent, .. }
+        )
+    };
+    if cx.view.state().settings().version < 4 && change.edits.iter().any(is_of_version_4) {
+        return Err(CPU_QUOTA_NEEDS_UPGRADE);
+    }
     Ok(Change::Access { edits: change.edits, now: cx.now.wall })
 }
 

@@ -97,6 +97,7 @@ impl Parts {
                     // The connection's own turn has ended while the request waited.
                     if let Some(conn) = caller.conn() {
                         self.connections.sessions().charge_work(cx, conn, work);
+                        self.connections.metering().charge_work(cx, conn, work_before);
                     }
                 }
                 Ok(false) => self.unconfirmed.put_back(cx, waiting),

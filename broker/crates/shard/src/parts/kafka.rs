@@ -30,6 +30,7 @@ impl Parts {
     #[inline(never)]
     pub(super) fn run_exchanges(&mut self, cx: &mut Cx<'_>) {
         while let Some((turn, conn)) = self.connections.exchange_runner().begin_turn(cx) {
+            let work_before = cx.work.total();
             if self.connections.exchange_runner().poll(cx, conn).is_some() {
                 while let Some((caller, request)) =
                     self.connections.exchange_runner().take_call(conn)
@@ -38,6 +39,7 @@ impl Parts {
                     self.dispatch_kafka(cx, caller, request);
                 }
             }
+            self.connections.metering().charge_work(cx, conn, work_before);
             self.connections.exchange_runner().end_turn(cx, turn);
         }
     }
@@ -48,7 +50,9 @@ impl Parts {
     pub(super) fn answer_exchanges(&mut self, cx: &mut Cx<'_>) {
         let mut with_calls = Vec::new();
         while let Some((turn, conn)) = self.connections.exchange_runner().begin_turn(cx) {
+            let work_before = cx.work.total();
             with_calls.extend(self.connections.exchange_runner().poll(cx, conn));
+            self.connections.metering().charge_work(cx, conn, work_before);
             self.connections.exchange_runner().end_turn(cx, turn);
         }
         for conn in with_calls {

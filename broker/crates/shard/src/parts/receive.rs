@@ -63,10 +63,22 @@ impl Parts {
     }
 
     /// Handles frames until one has to wait or is incomplete. Returns the number of bytes consumed.
-    fn handle_frames(&mut self, cx: &mut Cx<'_>, mut unparsed: Unparsed) -> usize {
-        if unparsed.is_kafka() {
-            return self.handle_kafka_bytes(cx, unparsed);
+    fn handle_frames(&mut self, cx: &mut Cx<'_>, unparsed: Unparsed) -> usize {
+        let metered = unparsed.is_metered().then(|| unparsed.conn());
+        let work_before = cx.work.total();
+        let consumed = if unparsed.is_kafka() {
+            self.handle_kafka_bytes(cx, unparsed)
+        } else {
+            self.handle_native_frames(cx, unparsed)
+        };
+
+        if let Some(conn) = metered {
+            self.connections.metering().charge_work(cx, conn, work_before);
         }
+        consumed
+    }
+
+    fn handle_native_frames(&mut self, cx: &mut Cx<'_>, mut unparsed: Unparsed) -> usize {
         let conn = unparsed.conn();
         loop {
             let frame = match self.receiver().next_frame(cx, &mut unparsed) {

@@ -92,8 +92,8 @@ pub enum WatchMessage {
 #[derive(Clone, Debug)]
 pub struct QuotaUse {
     pub entity: QuotaEntity,
-    /// Bytes in, bytes out, requests and producer ids.
-    pub amounts: [u64; 4],
+    /// Bytes in, bytes out, requests, producer ids and work.
+    pub amounts: [u64; 5],
     /// Connections opened, less those closed.
     pub connections: i64,
 }

@@ -32,10 +32,13 @@ pub(super) enum Rate {
     BytesOut,
     Requests,
     ProducerIds,
+    /// The estimates of `step/work.rs`, in ns.
+    Work,
 }
 
 impl Rate {
-    pub const ALL: [Self; 4] = [Self::BytesIn, Self::BytesOut, Self::Requests, Self::ProducerIds];
+    pub const ALL: [Self; 5] =
+        [Self::BytesIn, Self::BytesOut, Self::Requests, Self::ProducerIds, Self::Work];
 
     pub fn kind(self) -> QuotaKind {
         match self {
@@ -43,6 +46,7 @@ impl Rate {
             Self::BytesOut => QuotaKind::BytesOut,
             Self::Requests => QuotaKind::Requests,
             Self::ProducerIds => QuotaKind::ProducerIds,
+            Self::Work => QuotaKind::CpuPercent,
         }
     }
 
@@ -51,6 +55,8 @@ impl Rate {
         match self {
             // A producer that starts needs an id for each of its partitions at once.
             Self::ProducerIds => Bucket::new(limit, MINUTE, MINUTE),
+            // Each percent earns 1 ns of work in 100 ns.
+            Self::Work => Bucket::new(limit, Nanos(100), BURST),
             _ => Bucket::new(limit, Nanos::from_secs(1), BURST),
         }
     }

@@ -14,6 +14,7 @@ use super::allowances::{BURST, Rate};
 use super::paid_pairs::{PaidPairs, ProducerPair};
 use super::payers::Balance;
 use crate::Cx;
+use crate::step::work::cost;
 
 /// An atomic write without batches pays for its outcome, as for a pair with this partition.
 const OUTCOME_ONLY: PartitionId = PartitionId(u32::MAX);
@@ -21,7 +22,7 @@ const OUTCOME_ONLY: PartitionId = PartitionId(u32::MAX);
 /// The use that a request will cause.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Demand {
-    /// Units by [`Rate`]. The request waits for each rate that has an entry. Bytes out are 0 until the reply is known.
+    /// Units by [`Rate`]. The request waits for each rate that has an entry. Bytes out and work are 0, and are charged later.
     pub(super) units: [Option<u64>; Rate::ALL.len()],
     /// The pairs that the request pays for, and that its connection will remember.
     pub(super) new_pairs: Vec<ProducerPair>,
@@ -36,7 +37,7 @@ impl Demand {
 
     #[inline]
     fn of(cost: Cost) -> Self {
-        let request = Self::default().and(Rate::Requests, 1);
+        let request = Self::default().and(Rate::Requests, 1).and(Rate::Work, 0);
         match cost {
             Cost::Free => Self::default(),
             Cost::Request => request,
@@ -177,6 +178,15 @@ pub(super) fn record_bytes(reply: &Reply) -> u64 {
         },
         _ => 0,
     }
+}
+
+/// The work for a reply with records. A fetch or a queue does it outside the turns of its connection, or on another shard.
+pub(super) fn read_work(reply: &Reply, record_bytes: u64) -> u64 {
+    let partition_count = match reply {
+        Reply::Fetched { partitions, .. } => partitions.len() as u64,
+        _ => 0,
+    };
+    partition_count * cost::PARTITION + cost::copy(record_bytes)
 }
 
 fn job_bytes(job: &QueueRecord) -> u64 {

@@ -302,11 +302,14 @@ impl Quotas {
     fn throttle_ms(&self, now: Monotonic, session: &Session, bytes: Rate) -> i32 {
         let Some(meter) = &session.meter else { return 0 };
         let balance = meter.payers.balance(&self.allowances);
-        let paid_at = balance.paid_at(bytes).max(balance.paid_at(Rate::Requests));
+        let paid_at = balance
+            .paid_at(bytes)
+            .max(balance.paid_at(Rate::Requests))
+            .max(balance.paid_at(Rate::Work));
         advised_wait_ms(now, paid_at).cast_signed()
     }
 
-    /// Counts the records of a reply as bytes out.
+    /// Counts the records of a reply as bytes out, and as work.
     pub(super) fn charge_reply(
         &mut self,
         cx: &Cx<'_>,
@@ -315,11 +318,13 @@ impl Quotas {
         reply: &Reply,
     ) {
         if let Some(meter) = sessions.get(conn).and_then(|session| session.meter.as_ref()) {
+            let bytes = demand::record_bytes(reply);
+            meter.payers.charge(cx, &mut self.allowances, Rate::BytesOut, bytes);
             meter.payers.charge(
                 cx,
                 &mut self.allowances,
-                Rate::BytesOut,
-                demand::record_bytes(reply),
+                Rate::Work,
+                demand::read_work(reply, bytes),
             );
             self.plan_wake();
         }
@@ -379,6 +384,20 @@ impl Metering<'_> {
         }
     }
 
+    /// Charges a connection for the shard's work since its total was `work_before`.
+    #[inline]
+    pub fn charge_work(&mut self, cx: &Cx<'_>, conn: Conn, work_before: u64) {
+        if let Some(meter) = self.sessions.get(conn).and_then(|session| session.meter.as_ref()) {
+            meter.payers.charge(
+                cx,
+                &mut self.quotas.allowances,
+                Rate::Work,
+                cx.work.total() - work_before,
+            );
+            self.quotas.plan_wake();
+        }
+    }
+
     /// Counts the use of another shard.
     pub fn on_quota_uses(&mut self, cx: &mut Cx<'_>, uses: &[QuotaUse]) {
         for used in uses {
@@ -430,6 +449,7 @@ fn refusal_of(rate: Rate) -> Refusal {
         Rate::BytesIn => "the client exceeds its quota bytes-in on this broker",
         Rate::BytesOut => "the client exceeds its quota bytes-out on this broker",
         Rate::Requests => "the client exceeds its quota requests on this broker",
+        Rate::Work => "the client exceeds its quota cpu-percent on this broker",
         Rate::ProducerIds => {
             "the client exceeds its quota producer-ids on this broker: reuse producers"
         }

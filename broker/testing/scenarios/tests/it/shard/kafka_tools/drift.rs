@@ -59,6 +59,7 @@ fn declared_quotas() -> Vec<AlterClientQuotasRequestEntry> {
     vec![
         quota("user", Some("shop"), "producer_byte_rate", 4_000_000.0),
         quota("client-id", Some("loader"), "consumer_byte_rate", 2_500_000.0),
+        quota("client-id", Some("reports"), "request_percentage", 20.0),
         quota("client-id", None, "producer_byte_rate", 9_000_000.0),
     ]
 }

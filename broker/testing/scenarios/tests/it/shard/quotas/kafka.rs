@@ -72,7 +72,7 @@ fn kafka_tools_set_find_and_remove_quotas_of_users() {
         (&[shop, ("client-id", Some("a"))][..], "connection_count", 1.0),
         (&[("ip", None)], RATE, 1.0),
         (&[("user", Some("*"))], RATE, 1.0),
-        (&[shop], "request_percentage", 1.0),
+        (&[shop], "controller_mutation_rate", 1.0),
         (&[shop], RATE, 0.0),
         (&[shop], RATE, 1.5),
         (&[shop], RATE, f64::NAN),

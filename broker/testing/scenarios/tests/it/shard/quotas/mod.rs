@@ -124,6 +124,26 @@ fn batches_of_level_none_wait_for_any_time_and_connections_take_turns() {
 }
 
 #[test]
+fn work_of_a_client_is_held_to_its_percent_of_a_core() {
+    let batches_in_a_second = |percent| {
+        let (mut world, partitions) = broker(1, 1);
+        world.change_access(&[set(QuotaKind::CpuPercent, percent)]);
+        let client = log_in(&mut world, 0).unwrap();
+        let frame = produce(partitions[0], Durability::None, 1, &batch(&"x".repeat(200_000), 1));
+        for _ in 0..400 {
+            world.send(client, &frame);
+        }
+        (0..100).for_each(|_| world.pass(Nanos::from_millis(10)));
+        total(&world, "batches_in")
+    };
+
+    // A batch is about 0.1 ms of work. One percent gives 12.5 ms, with the burst.
+    let [one, two] = [1, 2].map(batches_in_a_second);
+    assert!((60..140).contains(&one), "{one}");
+    assert!(two.abs_diff(2 * one) < 10, "{one} and {two}");
+}
+
+#[test]
 fn new_producers_are_refused_while_known_ones_go_on() {
     let (mut world, partitions) = broker(1, 1);
     world.change_access(&[set(QuotaKind::ProducerIds, 2)]);
