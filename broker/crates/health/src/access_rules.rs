@@ -35,10 +35,13 @@ impl AccessFindings {
         if self.version != state.version() {
             let own = round.facts.own_record.options.naming.as_ref();
             self.version = state.version();
-            self.found = [waiting_naming(state, own), dead_rules(state, own)]
-                .into_iter()
-                .flatten()
-                .collect();
+            self.found = [
+                waiting_naming(state, own),
+                dead_rules(state, own).or_else(|| doubtful_deny(state, own)),
+            ]
+            .into_iter()
+            .flatten()
+            .collect();
         }
         for found in &self.found {
             round.add(found.condition, "", found.summary.clone(), found.advice);
@@ -92,5 +95,26 @@ fn dead_rules(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
     );
     let advice = "replace them with the certificates' names, or change `tls.principal`; see \
         `corelog acl list`, `corelog role list` and `corelog quota list`";
+    Some(Found { condition: Condition::RuleNeverMatches, summary, advice })
+}
+
+/// Finds a Deny whose subject is probably reversed or cut short. A Deny for the usual form of the name settles the doubt.
+fn doubtful_deny(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
+    let naming = state.certificate_naming(own)?;
+    let denies = || state.access().rules().filter(|rule| rule.permission == Permission::Deny);
+    let first_attributes: BTreeSet<&str> = denies()
+        .filter_map(|rule| Some(rule.principal.certificate_name()?.split_once(',')?.0))
+        .collect();
+
+    let deny = denies().find(|rule| {
+        naming
+            .trailing_common_name(&rule.principal)
+            .is_some_and(|common_name| !first_attributes.contains(common_name))
+    })?;
+    let summary = format!(
+        "a Deny names {:?}, which probably stops no client: a subject usually begins with its CN, and goes on",
+        deny.principal.as_str()
+    );
+    let advice = "add the Deny for the whole subject, as `openssl x509 -noout -subject -nameopt RFC2253` prints it";
     Some(Found { condition: Condition::RuleNeverMatches, summary, advice })
 }

@@ -7,7 +7,7 @@ use corelog::access::{
     AccessEdit, Membership, Operation, Pattern, Permission, Principal, Quota, QuotaKind,
     ResourceKind, Rule,
 };
-use corelog::{Client, ClientCertificate, Error, ErrorCode, Profile, Record};
+use corelog::{Client, ClientCertificate, Error, ErrorCode, Record};
 use corelog_broker::keys::testing::TestAuthority;
 use corelog_broker::{Broker, LocalCluster};
 
@@ -211,5 +211,18 @@ fn stored_rule_that_can_never_match_is_a_finding_until_it_is_removed() {
     site.restart_with(0, "cn");
     site.await_finding("rule_never_matches", Some(PROD));
     site.edit(AccessEdit::RemoveRule(rule(Permission::Allow, PROD, "allow-prod"))).unwrap();
+    site.await_finding("rule_never_matches", None);
+}
+
+#[test]
+fn deny_for_a_reversed_subject_is_a_finding_until_the_usual_order_is_denied_too() {
+    let Some(folder) = real_directory() else { return };
+    let site = Site::start(folder.path(), 1, "DEFAULT");
+    site.await_name(0, "test", Ok(TEST));
+    let reversed = TEST.rsplit(',').collect::<Vec<_>>().join(",");
+    site.add(Permission::Deny, &reversed, "deny-test").unwrap();
+    site.await_finding("rule_never_matches", Some(&reversed));
+
+    site.add(Permission::Deny, TEST, "deny-test").unwrap();
     site.await_finding("rule_never_matches", None);
 }

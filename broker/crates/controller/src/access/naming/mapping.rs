@@ -104,6 +104,11 @@ impl Mapping {
         self.keeps_subject(name) || self.reachable_replacements().any(is_expected)
     }
 
+    /// Whether only a certificate with exactly this subject gets the name.
+    pub(super) fn yields_only_as_subject(&self, name: &str) -> bool {
+        self.keeps_subject(name) && self.last_replacement_for(name).is_none()
+    }
+
     /// Whether each subject that gets this name certainly gets it from `next` too.
     pub(super) fn is_kept_by(&self, next: &Self, name: &str) -> bool {
         if self.keeps_subject(name) && !next.keeps_subject(name) {

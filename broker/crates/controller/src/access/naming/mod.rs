@@ -68,6 +68,15 @@ impl CertificateNaming {
         }
     }
 
+    /// Returns the attribute `CN=...` if the principal must be a whole subject, and ends with it. Few subjects do, but
+    /// openssl prints the usual ones in that order.
+    pub fn trailing_common_name<'a>(&self, principal: &'a Principal) -> Option<&'a str> {
+        let Self::Subject(mapping) = self else { return None };
+        let name =
+            principal.certificate_name().filter(|name| mapping.yields_only_as_subject(name))?;
+        name.rsplit(',').next().filter(|last| last.starts_with("CN="))
+    }
+
     /// Whether each certificate that has this principal certainly has it under `next` too.
     pub fn is_kept_by(&self, next: &Self, principal: &Principal) -> bool {
         match (self, next, name_of(principal)) {
