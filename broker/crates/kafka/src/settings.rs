@@ -30,8 +30,6 @@ pub struct Identity {
     pub shards: u16,
     /// The listener through which the client has come.
     pub listener: ListenerName,
-    /// False for a lone broker.
-    pub is_clustered: bool,
     /// Whether the broker has a cluster key, so that its clients log in.
     pub has_logins: bool,
     /// Retention of a new topic whose creator names none. `None`: unlimited.

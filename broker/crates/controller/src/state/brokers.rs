@@ -144,6 +144,11 @@ impl State {
         !self.lanes.is_empty() && !self.has_minimum_version()
     }
 
+    /// Whether there is one broker only, with or without a cluster around it.
+    pub fn has_lone_broker(&self) -> bool {
+        self.brokers().nth(1).is_none() && self.new_topic_replicas() <= 1
+    }
+
     /// Checks that all registered brokers support this cluster version.
     ///
     /// # Errors

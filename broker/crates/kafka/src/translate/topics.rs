@@ -149,7 +149,7 @@ async fn check_new_topic<'v>(
     let mut lanes = Vec::new();
     let (partitions, factor) = match topic.assignments.first() {
         None => {
-            check_replicas(broker, view, topic.replication_factor)?;
+            check_replicas(view, topic.replication_factor)?;
             (topic.num_partitions, usize::try_from(topic.replication_factor).ok())
         }
         Some(first) => {
@@ -187,11 +187,11 @@ fn partition_limit() -> String {
 
 /// Every topic gets the replicas of the lanes. A client may ask for fewer, and then sees no more. It may ask a lone
 /// broker for more, since Kafka Connect and others ask for 3 by default, and could not be tried out otherwise.
-fn check_replicas(broker: &Broker, view: &View, wanted: i16) -> Result<(), Failure> {
+fn check_replicas(view: &View, wanted: i16) -> Result<(), Failure> {
     let real = i32::from(view.state().new_topic_replicas());
     match i32::from(wanted) {
         DEFAULT => Ok(()),
-        wanted @ 1.. if wanted <= real || !broker.identity().is_clustered => Ok(()),
+        wanted @ 1.. if wanted <= real || view.state().has_lone_broker() => Ok(()),
         _ => Err(Failure::new(
             KafkaError::INVALID_REPLICATION_FACTOR,
             format!(
@@ -206,7 +206,7 @@ fn warn_of_missing_replicas(topic: &CreateTopicsRequestCreatableTopic, replicas:
         tracing::warn!(
             topic = topic.name,
             requested = topic.replication_factor,
-            "created a topic with one replica, although its client asked for more: this broker has no cluster"
+            "created a topic with one replica, although its client asked for more: this is the only broker"
         );
     }
 }

@@ -198,7 +198,7 @@ fn check_new_values(
     let copies = usize::from(cx.view.state().new_topic_replicas());
     for (key, value) in new.iter().filter(|(key, value)| old.get(*key) != Some(value)) {
         if key == ConfigKey::KAFKA_FACTOR
-            && cx.config.is_clustered()
+            && !cx.view.state().has_lone_broker()
             && new.listed_replicas_max() > copies
         {
             return Err(FACTOR_ABOVE_COPIES);

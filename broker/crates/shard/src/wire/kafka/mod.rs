@@ -139,7 +139,6 @@ fn surroundings<'a>(
         shard: config.shard,
         shards: config.shards,
         listener,
-        is_clustered: config.is_clustered(),
         has_logins: config.security.is_some(),
         default_retention_ms: config.log.default_retention_ms(),
         groups: GroupTimes {
