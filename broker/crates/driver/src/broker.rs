@@ -188,9 +188,7 @@ impl Driver {
         broker.watchdog = Some(watchdog);
         broker.wait_until_ready()?;
         recover::forget_metadata(directories.path(identity.metadata_directory))?;
-        broker
-            .watch_files(&directories, &monitor, connection_limits)
-            .map_err(StartError::thread)?;
+        broker.watch_files(&directories, &monitor, connection_limits)?;
         broker.serve(listeners, kafka, further)?;
         broker.names =
             broker.start_name_thread(config, &addresses, &monitor).map_err(StartError::thread)?;
@@ -226,10 +224,13 @@ impl Driver {
         directories: &Directories,
         monitor: &Arc<Monitor>,
         limits: ConnectionLimits,
-    ) -> io::Result<()> {
+    ) -> Result<(), StartError> {
         let monitor = Arc::clone(monitor);
         let on_file_count = move |files| monitor.on_file_count(files, limits.log_files);
-        self.space_thread = Some(space::start(directories.clone(), self.handles(), on_file_count)?);
+        self.space_thread = Some(
+            space::start(directories.clone(), self.handles(), on_file_count)
+                .map_err(StartError::thread)?,
+        );
         self.file_thread = Some(file_watch::start(directories, self.handles())?);
         Ok(())
     }

@@ -16,6 +16,7 @@ use corelog_base::io::disk::{DirectoryId, FileId};
 
 use super::directories::Directories;
 use super::identity;
+use crate::StartError;
 use crate::executor::command::{Command, ShardHandle};
 use crate::process::periodic_thread::PeriodicThread;
 
@@ -51,13 +52,21 @@ impl NamedFile {
 }
 
 /// Starts the thread. It checks the identity of each directory, and the files that the shards have open.
-pub fn start(directories: &Directories, shards: Vec<ShardHandle>) -> io::Result<PeriodicThread> {
+pub fn start(
+    directories: &Directories,
+    shards: Vec<ShardHandle>,
+) -> Result<PeriodicThread, StartError> {
     let identity_of = |(directory, path): (DirectoryId, &Path)| {
         let path = path.join(identity::FILE);
-        let found: Metadata = fs::metadata(&path)?;
+        let found: Metadata = fs::metadata(&path).map_err(|error| StartError::Directory {
+            path: path.clone(),
+            action: "read",
+            error,
+        })?;
         Ok(NamedFile { path, directory, inode: found.ino(), bytes: found.len() })
     };
-    let mut identities = directories.iter().map(identity_of).collect::<io::Result<Vec<_>>>()?;
+    let mut identities =
+        directories.iter().map(identity_of).collect::<Result<Vec<_>, StartError>>()?;
     PeriodicThread::start("corelog-files", INTERVAL, move || {
         for lost in identities.extract_if(.., |file| !file.is_in_place()) {
             lost.log_loss();
@@ -76,6 +85,7 @@ pub fn start(directories: &Directories, shards: Vec<ShardHandle>) -> io::Result<
         }
         INTERVAL
     })
+    .map_err(StartError::thread)
 }
 
 /// Returns the mount point that `fstab` promises for a new data directory, if nothing is mounted there. The directory
