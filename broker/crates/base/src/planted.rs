@@ -220,6 +220,9 @@ pub enum Bug {
     /// The client reports a commit as aborted if its last attempt has failed for certain, although an earlier answer was lost.
     /// Rule of `check/transactions.rs` (T1): a transaction has the outcome that its client reports.
     RetryForgetsLostAnswer,
+    /// The client sends a batch together with the records that have expired in it.
+    /// Rule of `check/deadlines.rs`: a record that has not left by its deadline never leaves.
+    ExpiredRecordSent,
     /// The last stable offset lies behind the first record of an open transaction.
     /// Rule of `check/transactions.rs` (T2): a reader gets no record of an open or aborted
     /// transaction.
@@ -322,8 +325,8 @@ impl Bug {
         Bug::GrantDespiteStagedOffset,
     ];
 
-    /// Bugs in the client's transactions, caught by the simulator with `--transactions`.
-    pub const CLIENT: &[Bug] = &[Bug::RetryForgetsLostAnswer];
+    /// Bugs in the client, caught by the simulator with `--transactions` or `--deadlines`.
+    pub const CLIENT: &[Bug] = &[Bug::RetryForgetsLostAnswer, Bug::ExpiredRecordSent];
 
     /// Bugs that the simulator of one broker must catch.
     pub const ONE_BROKER: &[Bug] = &[

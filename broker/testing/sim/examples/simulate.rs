@@ -118,6 +118,9 @@ struct Options {
     /// the bugs of access control.
     #[arg(long)]
     secure: bool,
+    /// Gives half of the records a deadline of their own. With --planted: plants the bug that sends expired records.
+    #[arg(long)]
+    deadlines: bool,
     /// Prints seed and hash of each run. A hash covers every event, effect and disk image, so two builds with equal
     /// lines behave alike.
     #[arg(long)]
@@ -157,6 +160,7 @@ impl Options {
         let plan = if self.queues { plan.with_queues() } else { plan };
         let plan = if self.transactions { plan.with_transactions() } else { plan };
         let plan = if self.bucket { plan.with_bucket() } else { plan };
+        let plan = if self.deadlines { plan.with_deadlines() } else { plan };
         let plan = if self.secure { plan.with_security() } else { plan };
         if self.kafka { plan.with_kafka() } else { plan }
     }
@@ -423,6 +427,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
             if options.queues { " --queues" } else { "" },
             if options.kafka { " --kafka" } else { "" },
             if options.secure { " --secure" } else { "" },
+            if options.deadlines { " --deadlines" } else { "" },
         ]
         .concat();
         println!("--- again: simulate --brokers {}{kind} --seed {seed} --trace", options.brokers);
@@ -463,6 +468,7 @@ fn planted(options: &Options) -> ExitCode {
         _ if options.transactions => TRANSACTION_BUGS,
         _ if options.growth => Bug::GROWTH,
         _ if options.healing => Bug::HEALING,
+        _ if options.deadlines => &[Bug::ExpiredRecordSent],
         _ if options.secure => Bug::ACCESS,
         _ if options.kafka && options.queues => Bug::SHARE_GROUPS,
         _ if options.kafka => KAFKA_BUGS,

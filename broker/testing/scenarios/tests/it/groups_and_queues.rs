@@ -33,6 +33,15 @@ fn transactions_keep_their_promises_under_faults() {
 }
 
 #[test]
+fn deadlines_of_records_hold_under_faults() {
+    let covered = [
+        "records with a deadline that never left",
+        "records with a deadline and an unknown outcome",
+    ];
+    run_seeds(Plan::with_deadlines, &covered);
+}
+
+#[test]
 fn intruder_gets_only_what_the_changing_rules_allow() {
     run_seeds(Plan::with_security, coverage::SECURITY);
 }

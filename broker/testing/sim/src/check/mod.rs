@@ -13,6 +13,7 @@ pub mod attempts;
 pub mod bucket;
 pub mod commits;
 pub mod corrupt;
+pub mod deadlines;
 pub mod deliveries;
 pub mod disks;
 pub mod entries;
@@ -66,6 +67,7 @@ use crate::trace::{Checked, Violation};
 #[derive(Debug)]
 pub struct Checks {
     pub history: History,
+    pub deadlines: deadlines::DeadlineCheck,
     pub deliveries: deliveries::DeliveryCheck,
     pub order: OrderCheck,
     pub answers: AnswerCheck,
@@ -90,6 +92,7 @@ impl Checks {
     pub fn new(brokers: usize, replicas: usize) -> Self {
         Self {
             history: History::default(),
+            deadlines: deadlines::DeadlineCheck::default(),
             deliveries: deliveries::DeliveryCheck::default(),
             order: OrderCheck::default(),
             answers: AnswerCheck::default(),
@@ -323,6 +326,8 @@ impl Checks {
 
     /// How much each checker looked at.
     pub fn count(&self, counts: &mut Counts) {
+        counts.add("records with a deadline that never left", self.deadlines.withheld);
+        counts.add("records with a deadline and an unknown outcome", self.deadlines.unknown);
         counts.add("checked pauses after a silent death", self.deliveries.paused);
         counts.add("checked I1 records read back", self.history.read_back);
         counts.add("checked I1 committed entries", self.commits.looked);

@@ -1,6 +1,7 @@
 //! The producers: bursts of records to random partitions, at random durability levels.
 
 use corelog::Durability;
+use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::ShardId;
 
 use super::Role;
@@ -8,7 +9,7 @@ use super::records::Sender;
 use super::topics::Topics;
 use crate::check::record::VALUE_BYTES_MIN;
 use crate::world::Cx;
-use crate::world::plan::{ProducerPlan, Theme};
+use crate::world::plan::{Plan, ProducerPlan, Theme};
 
 #[derive(Debug)]
 pub struct Producer {
@@ -32,6 +33,7 @@ impl Producer {
             config.producer.gather_nanos *= u64::from(shard);
             config.producer.delivery_nanos_max = plan.delivery;
             config.producer.batch_bytes_max = plan.batch_bytes;
+            config.producer.sends_expired_records = is_planted(Bug::ExpiredRecordSent);
             config.insist_on_shard = plan.insists_on_shard.then_some(ShardId(shard));
         });
         let sender = Sender { client, producer, delivery: Some(plan.delivery) };
@@ -79,5 +81,13 @@ impl Producer {
             drawn -= share;
         }
         Durability::QuorumDurable
+    }
+}
+
+impl Plan {
+    /// Gives half of the producers' records a deadline of their own.
+    #[must_use]
+    pub fn with_deadlines(self) -> Self {
+        Self { has_deadlines: true, ..self }
     }
 }

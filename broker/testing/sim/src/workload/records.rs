@@ -1,5 +1,6 @@
 //! Sending and reading records, for all workloads and for the end of a run. Each record passes the checkers here.
 
+use core::time::Duration;
 use std::ops::Range;
 
 use corelog::engine::{AssignmentId, ConsumerId, FetchedBatch, Position};
@@ -132,7 +133,7 @@ impl Cx<'_> {
 
     pub fn produce(
         &mut self,
-        Sender { client, producer, delivery }: Sender,
+        Sender { client, producer, mut delivery }: Sender,
         topic: usize,
         partition: Option<u32>,
         bytes: usize,
@@ -157,6 +158,19 @@ impl Cx<'_> {
             (record.value, record.headers) = (None, &identity);
         }
         self.count("records sent");
+        if self.plan().has_deadlines
+            && delivery.is_some()
+            && record.value.is_some()
+            && self.chance(1, 2)
+        {
+            // Each order of magnitude up to 1.6 s is as likely, so records expire in every state.
+            let nanos_max = 50_000 << self.below(16);
+            let nanos = self.below(nanos_max);
+            let deadline = self.now() + nanos;
+            self.checks_mut().deadlines.on_accepted(id, deadline);
+            record.deadline = Some(Duration::from_nanos(nanos));
+            delivery = Some(nanos);
+        }
         if let Some(delivery) = delivery
             && level.is_acknowledged()
         {

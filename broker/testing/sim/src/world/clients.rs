@@ -264,6 +264,8 @@ impl World {
                     self.counts.add("records of weaker levels that must stay", count);
                 }
                 for (index, id) in delivered.tokens.iter().enumerate() {
+                    let checked = self.checks.deadlines.on_result(*id, false, self.now);
+                    self.check(checked);
                     let checked = self.checks.deliveries.on_finished(*id, self.now);
                     self.check(checked);
                     let offset = delivered.base_offset.map(|base| base.0 + index as u64);
@@ -288,6 +290,8 @@ impl World {
                 self.counts.add(name, failed.tokens.len() as u64);
                 let may_be_forgotten = self.plan.may_forget_producers();
                 for id in &failed.tokens {
+                    let checked = self.checks.deadlines.on_result(*id, !definite, self.now);
+                    self.check(checked);
                     let checked = match definite || may_be_forgotten {
                         true => self.checks.deliveries.on_finished(*id, self.now),
                         false => self.checks.deliveries.on_outcome_unknown(*id, self.now),

@@ -414,6 +414,8 @@ pub struct Plan {
     pub kafka: Option<NodeLayout>,
     /// The brokers have a cluster key, so every client logs in.
     pub is_secured: bool,
+    /// Half of the producers' records have a deadline of their own.
+    pub has_deadlines: bool,
     /// Transactional producers of all kinds run beside the other clients.
     pub has_transactions: bool,
     pub bucket: Option<BucketPlan>,
@@ -645,6 +647,7 @@ impl Plan {
             queues: 0,
             kafka: None,
             is_secured: false,
+            has_deadlines: false,
             has_transactions: false,
             bucket: None,
             end,
@@ -733,6 +736,7 @@ impl Plan {
             queues: 0,
             kafka: None,
             is_secured: false,
+            has_deadlines: false,
             has_transactions: false,
             bucket: None,
             end: QUIET_START + length,

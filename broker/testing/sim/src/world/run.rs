@@ -61,7 +61,9 @@ pub fn seeds_until_caught(
         let plan = if Bug::GROUPS.contains(&bug) { plan.with_groups() } else { plan };
         let plan = if Bug::QUEUES.contains(&bug) { plan.with_queues() } else { plan };
         let plan = if KAFKA_BUGS.contains(&bug) { plan.with_kafka() } else { plan };
-        let is_transactional = Bug::TRANSACTIONS.contains(&bug) || Bug::CLIENT.contains(&bug);
+        let plan = if bug == Bug::ExpiredRecordSent { plan.with_deadlines() } else { plan };
+        let is_transactional =
+            Bug::TRANSACTIONS.contains(&bug) || bug == Bug::RetryForgetsLostAnswer;
         let plan = if is_transactional { plan.with_transactions() } else { plan };
         let is_shared = Bug::SHARE_GROUPS.contains(&bug);
         let plan = if is_shared { plan.with_queues().with_kafka() } else { plan };

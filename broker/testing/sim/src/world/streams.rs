@@ -403,10 +403,14 @@ impl World {
         target.socket.push(&send.bytes[send.taken..send.taken + take]);
         send.taken += take;
         let is_whole = send.taken == send.bytes.len();
-        let pieces = match is_whole {
-            true => target.sends.pop_front().map(|send| send.pieces).unwrap_or_default(),
-            false => Vec::new(),
-        };
+        let mut pieces = Vec::new();
+        if let Some(send) = target.sends.pop_front_if(|_| is_whole) {
+            if matches!(owner, Owner::Client { .. }) {
+                let checked = self.checks.deadlines.on_request_left(&send.bytes, self.now);
+                self.check(checked);
+            }
+            pieces = send.pieces;
+        }
         match owner {
             Owner::Client { .. } => self.client_sent(stream, take as u64),
             Owner::Shard { broker, shard, conn, .. } if is_whole => {

@@ -15,6 +15,7 @@ use corelog_sim::scene::{kafka_fetch, kafka_produce};
 use super::producer::Producer;
 use super::scene::{Connection, MOMENT, Scene, is_decision};
 use crate::shard::fetch_sessions::{Consumer, contents};
+use crate::shard::world::batch_of;
 
 /// Versions of Produce that mean version 1 and version 2 of the protocol.
 const PRODUCE_V1: i16 = 9;
