@@ -60,6 +60,7 @@ fn orders_flow_from_the_web_service_to_every_reader() {
     match std::env::var("EXAMPLE").as_deref() {
         Ok("ack_latency") => return ack_latency::main().unwrap(),
         Ok("async_member") => return async_member::main().unwrap(),
+        Ok("book") => return super::book::service::main().unwrap(),
         Ok("fan_out") => return fan_out::main().unwrap(),
         Ok("job_runner") => return job_runner::main().unwrap(),
         Ok("request_reply") => return request_reply::main().unwrap(),
@@ -141,4 +142,15 @@ fn read_to_end_returns_the_present_records_and_no_later_one() {
     let mut places: Vec<_> = places.collect();
     places.sort_unstable();
     assert_eq!(places, [(0, 0), (0, 1), (0, 2), (2, 0), (2, 1)]);
+}
+
+#[test]
+fn service_of_the_book_sets_a_bad_order_aside_and_ends_at_sigterm() {
+    let Some(host) = Host::start(1) else { return };
+    let mut service = Example::start(&host, "book");
+    service.line("placed");
+    host.send("orders", 0, 1);
+    until(|| host.client.read_to_end("bad-orders").unwrap().count() == 1);
+    kill_process(Pid::from_child(&service.child), Signal::TERM).unwrap();
+    assert!(service.child.wait().unwrap().code().is_some(), "the signal has killed it");
 }

@@ -1,5 +1,6 @@
 //! Consumer groups, work queues and the async client against a real broker, over real sockets and files.
 
+mod book;
 mod examples;
 mod lag;
 mod queues;

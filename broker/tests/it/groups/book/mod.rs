@@ -1,0 +1,11 @@
+//! Runs the program that the book teaches async Rust with.
+
+pub mod service;
+
+#[test]
+fn page_prints_the_whole_program() {
+    let page = include_str!("../../../../docs/start/async-service.md");
+    let blocks = page.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let (_, program) = include_str!("service.rs").split_once("\n\n").unwrap();
+    assert_eq!(blocks.collect::<Vec<_>>().join("\n"), program);
+}
