@@ -3,6 +3,7 @@
 
 mod kafka_partitions;
 mod peer;
+mod polled;
 mod thread_driver;
 #[cfg(feature = "tls")]
 mod tls;

@@ -184,3 +184,19 @@ fn unusable_profile_is_refused_before_any_connection() {
         assert!(error.to_string().contains(problem), "{error}");
     }
 }
+
+#[test]
+fn polled_producer_logs_in_through_tls_and_outlasts_cuts() {
+    let authority = Authority::new();
+    let (peer, address) = start_peer(authority.server(NAME, None));
+    peer.cuts.store(2, Ordering::Relaxed);
+    let mut producer = Client::builder().profile(&authority.profile(address)).polled().unwrap();
+    let value = "x".repeat(100_000);
+    (0..100).for_each(|tag| producer.send(&record(0, &value).deadline(PATIENCE), tag).unwrap());
+
+    let mut stored = Vec::new();
+    producer.close_within(PATIENCE, |tag, result| {
+        stored.push((tag, result.unwrap().offset.unwrap().0))
+    });
+    assert_eq!(stored, (0..100).zip(0..).collect::<Vec<_>>());
+}

@@ -16,6 +16,12 @@ mod async_member;
 mod fan_out;
 #[path = "../../../../client/examples/job_runner.rs"]
 mod job_runner;
+#[path = "../../../../client/examples/polled_busy_loop.rs"]
+mod polled_busy_loop;
+#[path = "../../../../client/examples/polled_glommio.rs"]
+mod polled_glommio;
+#[path = "../../../../client/examples/polled_tokio.rs"]
+mod polled_tokio;
 #[path = "../../../../client/examples/request_reply.rs"]
 mod request_reply;
 #[path = "../../../../client/examples/web_service.rs"]
@@ -63,6 +69,9 @@ fn orders_flow_from_the_web_service_to_every_reader() {
         Ok("book") => return super::book::service::main().unwrap(),
         Ok("fan_out") => return fan_out::main().unwrap(),
         Ok("job_runner") => return job_runner::main().unwrap(),
+        Ok("polled_busy_loop") => return polled_busy_loop::main().unwrap(),
+        Ok("polled_glommio") => return polled_glommio::main().unwrap(),
+        Ok("polled_tokio") => return polled_tokio::main().unwrap(),
         Ok("request_reply") => return request_reply::main().unwrap(),
         Ok("work_queue") => return work_queue::main().unwrap(),
         Ok("web_service") => return web_service::main().unwrap(),
@@ -153,4 +162,17 @@ fn service_of_the_book_sets_a_bad_order_aside_and_ends_at_sigterm() {
     until(|| host.client.read_to_end("bad-orders").unwrap().count() == 1);
     kill_process(Pid::from_child(&service.child), Signal::TERM).unwrap();
     assert!(service.child.wait().unwrap().code().is_some(), "the signal has killed it");
+}
+
+#[test]
+fn polled_producer_stores_its_ticks_in_each_kind_of_loop() {
+    let Some(host) = Host::start(1) else { return };
+    host.admin().create_topic("ticks", 1).unwrap();
+    for name in ["polled_busy_loop", "polled_tokio"] {
+        Example::start(&host, name).line("tick 99 is stored");
+    }
+    if std::panic::catch_unwind(glommio::LocalExecutor::default).is_err() {
+        return corelog_testhost::skip("glommio needs io_uring");
+    }
+    Example::start(&host, "polled_glommio").line("tick 99 is stored");
 }

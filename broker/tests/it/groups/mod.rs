@@ -4,6 +4,8 @@ mod book;
 mod examples;
 mod lag;
 mod queues;
+mod unfinished;
+mod untold;
 
 use std::fmt::Debug;
 use std::pin::pin;
@@ -34,7 +36,8 @@ impl Host {
         config.groups.snapshot_bytes = 1 << 10;
         let broker = Broker::start(config.clone()).unwrap();
         config.listen = broker.address();
-        let client = Client::builder().address(config.listen).connect().unwrap();
+        let client =
+            Client::builder().address(config.listen).close_timeout(PATIENCE).connect().unwrap();
         client.admin().create_topic("t", partitions).unwrap();
         Some(Self { client, broker: Some(broker), config, _directory: directory })
     }
@@ -413,7 +416,7 @@ fn async_send_waits_for_room_and_drop_does_not_wait() {
             host.restart();
             waiting.await.unwrap()
         };
-        producer.flush().await;
+        producer.flush().await.unwrap();
         assert!(second.is_done());
         assert_eq!(first.await.unwrap().offset, Some(Offset(0)));
 

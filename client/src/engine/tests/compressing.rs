@@ -137,3 +137,21 @@ fn invalid_compressed_batch_frees_the_budget_of_later_batches() {
     let partitions = scene.requests()[0].fetch().partitions;
     assert_eq!(partitions[0].partition, PartitionId(101));
 }
+
+#[test]
+fn driver_with_a_lock_gets_the_batch_to_decompress_between_two_steps() {
+    let long = "apples and pears; ".repeat(50);
+    let mut scene = Scene::with_topic(config(), &[0]);
+    let (consumer, _, requests) = reading(&mut scene, Position::Offset(Offset(3)));
+    *scene.engine.unpacking(consumer) = crate::engine::Unpacking::Idle;
+    let entry =
+        packed_entry(100, 3, &[&long], |batch| pack_batch(Compression::Zstd, batch.clone()));
+    scene.answer_fetch(&requests[0], 4, &[(100, entry)]);
+    assert!(take(&mut scene, consumer).is_none());
+
+    let packed = scene.engine.unpacking(consumer).take_wanted().unwrap();
+    assert!(packed.is_packed());
+    let unpacked = crate::engine::Unpacked::new(packed, &mut Default::default());
+    scene.engine.unpacking(consumer).on_unpacked(unpacked);
+    assert_eq!(values(take(&mut scene, consumer)), [(3, long)]);
+}

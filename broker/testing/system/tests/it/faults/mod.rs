@@ -3,6 +3,7 @@
 mod bank;
 mod cleaning;
 mod cluster;
+mod deadlines;
 mod full_disk;
 mod groups;
 pub mod hostile;
