@@ -21,7 +21,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Called when the objective is missed, and when it is met again.
         .on_objective(|report| eprintln!("{:?}: p99 {:?}", report.state, report.p99))
         .connect()?;
-    let producer = client.producer();
+    let mut producer = client.producer();
     let begin = Instant::now();
     for number in 0..10_000u32 {
         producer.send_and_forget(&Record::to(&topic).value(&number.to_le_bytes()))?;

@@ -153,6 +153,7 @@ pub enum Error {
     #[error("a callback or log subscriber cannot wait for its own client: wait on another thread")]
     WouldDeadlock,
     /// Records have failed, and the application has not received their results. Only `flush` and `close` return this.
+    /// It is not [definite](Self::is_definite), since the other records are stored.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     RecordsFailed(Vec<FailedRecords>),
     /// The client is closed.
@@ -219,9 +220,9 @@ impl Error {
             | Self::ProducerForgotten(_)
             | Self::Protocol(_)
             | Self::Unfinished { .. }
+            | Self::RecordsFailed(_)
             | Self::WouldDeadlock => false,
             Self::DeadlineExceeded { sent } | Self::QuorumLost { sent, .. } => !sent,
-            Self::RecordsFailed(topics) => topics.iter().all(|failed| failed.unknown == 0),
             Self::Refused(refusal) => refusal.code.is_definite(),
             _ => true,
         }

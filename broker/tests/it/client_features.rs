@@ -91,7 +91,7 @@ fn compressed_batches_round_trip() {
         let linger = Duration::from_millis(200);
         let client = host.builder().compression(compression).linger(linger).connect();
         let client = client.expect("a client");
-        let producer = client.producer();
+        let mut producer = client.producer();
         for number in 0..2000 {
             let value = format!("{compression}: order {number}, 3 apples, paid").into_bytes();
             let key = format!("customer {}", number % 10);
@@ -177,7 +177,7 @@ fn invalid_compressed_batches_give_typed_errors_and_can_be_skipped() {
 /// Sends `v0`, `v1` … to partition `number % partitions`, and waits until all are acknowledged. Consumers can then read
 /// them.
 fn send_numbered(client: &Client, numbers: std::ops::Range<u64>, partitions: u64) {
-    let producer = client.producer();
+    let mut producer = client.producer();
     for number in numbers {
         let value = format!("v{number}");
         let partition = (number % partitions) as u32;
@@ -406,7 +406,7 @@ fn offset_out_of_range_fails_or_resets_as_configured() {
 fn fetch_ahead_stays_within_its_budget() {
     let Some(host) = Host::start(1) else { return };
     let client = host.client();
-    let producer = client.producer();
+    let mut producer = client.producer();
     let value = vec![b'v'; 100_000];
     for _ in 0..100 {
         producer.send_and_forget(&Record::to("t").value(&value)).expect("accepted");
@@ -514,7 +514,7 @@ fn delivery_reports_level_and_error_of_each_record() {
 fn flush_waits_for_all_records_and_keys_keep_their_partition() {
     let Some(host) = Host::start(8) else { return };
     let client = host.builder().linger(Duration::from_secs(600)).connect().expect("a client");
-    let producer = client.producer();
+    let mut producer = client.producer();
     let mut sent = Vec::new();
     for number in 0..400u32 {
         let key = format!("customer {number}");
@@ -534,7 +534,7 @@ fn flush_waits_for_all_records_and_keys_keep_their_partition() {
     let calling = producer.on_delivery(move |_, outcome| {
         outcome.expect("stored");
         std::thread::sleep(Duration::from_millis(10));
-        assert_eq!(inside.flush(), Err(Error::WouldDeadlock));
+        assert_eq!(inside.clone().flush(), Err(Error::WouldDeadlock));
         counter.fetch_add(1, Ordering::Relaxed);
     });
     (0..8).for_each(|tag| calling.send(&Record::to("t").value("v"), tag).expect("accepted"));

@@ -47,7 +47,7 @@ fn records_of_every_durability_level_are_acked_and_read_in_order() {
     let client = client(&broker);
     let topic = client.admin().create_topic("orders", 4).expect("created");
     assert_eq!(topic.places.len(), 4);
-    let producer = client.producer();
+    let mut producer = client.producer();
     let levels = Durability::ALL;
     let mut sent: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     for (round, level) in (0..200).flat_map(|round| levels.map(|level| (round, level))) {
@@ -92,7 +92,7 @@ fn client_bound_to_one_shard_is_served_by_forwarding() {
             .configure(|config| config.insist_on_shard = Some(corelog::ShardId(shard)));
         let client = insisting.connect().expect("a client");
         client.admin().create_topic(&name, 8).expect("created");
-        let producer = client.producer();
+        let mut producer = client.producer();
         for number in 0..400u32 {
             let value = format!("v{number}");
             let record = Record::to(&name).partition(number % 8).value(&value);

@@ -69,6 +69,11 @@ impl Context {
         result.map_err(|error| Failure::of_operation(error, of_cluster))
     }
 
+    /// Time for the last commit of a member, or the last answers of a worker. The client's default suits no slow failover.
+    pub fn close_timeout(&self) -> Duration {
+        self.delivery_timeout.unwrap_or(Duration::from_secs(30))
+    }
+
     fn credentials(&self) -> Builder {
         let builder = Client::builder().name("corelog-cli");
         self.profile.iter().fold(builder, Builder::profile)

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::delivery::Token;
 use super::signal::Signal;
 use super::{
     AsyncAdmin, Builder, Client, Consumer, Deliveries, Delivery, GroupConsumer, Inner, Producer,
@@ -160,7 +159,7 @@ impl AsyncProducer {
     /// # Errors
     /// If the record was not accepted.
     pub async fn send_and_forget(&self, record: &Record<'_>) -> Result<(), Error> {
-        self.when_accepted(record, || self.producer.accept(record, Token::Unreported, false)).await
+        self.when_accepted(record, || self.producer.accept_without_handle(record, false)).await
     }
 
     async fn when_accepted<T>(
@@ -214,7 +213,7 @@ impl AsyncProducer {
     ///
     /// # Errors
     /// As for [`Producer::flush`].
-    pub async fn flush(&self) -> Result<(), Error> {
+    pub async fn flush(&mut self) -> Result<(), Error> {
         self.producer.flush_async().await
     }
 
@@ -222,7 +221,7 @@ impl AsyncProducer {
     ///
     /// # Errors
     /// As for [`Producer::close_within`].
-    pub async fn close(self) -> Result<(), Error> {
+    pub async fn close(mut self) -> Result<(), Error> {
         self.producer.close_async(self.producer.inner.close_timeout).await
     }
 
@@ -230,7 +229,7 @@ impl AsyncProducer {
     ///
     /// # Errors
     /// As for [`Producer::close_within`].
-    pub async fn close_within(self, timeout: Duration) -> Result<(), Error> {
+    pub async fn close_within(mut self, timeout: Duration) -> Result<(), Error> {
         self.producer.close_async(timeout).await
     }
 }

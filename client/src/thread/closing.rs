@@ -11,6 +11,9 @@ use crate::Error;
 use crate::engine::AdminReply;
 use crate::error::report_at_drop;
 
+/// Time for the callbacks of the records that fail at the end of a close.
+const LAST_CALLBACKS_MAX: Duration = Duration::from_secs(2);
+
 impl Client {
     /// Like [`close_within`](Self::close_within), with the [close timeout](super::Builder::close_timeout) of 3 s by default.
     ///
@@ -24,6 +27,7 @@ impl Client {
     ///
     /// Records in flight are delivered, members commit their finished records and leave, and workers complete their answers.
     /// Records that are left at the end fail. Later calls return [`Error::Closed`], and streams end.
+    /// Slow delivery callbacks may add 2 s.
     ///
     /// # Errors
     /// - [`Error::RecordsFailed`] with the failures that no handle, callback or flush has returned.
@@ -105,7 +109,9 @@ impl Shared {
         self.lock().is_stopping = true;
         self.wake();
         if !self.is_io_thread() {
-            self.stopped.wait_until(None);
+            // Only a callback that blocks can hold up the IO thread.
+            let until = until.map(|until| until.max(Instant::now() + LAST_CALLBACKS_MAX));
+            self.stopped.wait_until(until).ok_or(Error::DeadlineExceeded { sent: true })?;
             // The wait has taken the signal, which the next handle needs too.
             self.stopped.set(());
         }

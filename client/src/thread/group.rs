@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,8 @@ use super::signal::Signal;
 use super::unpacker::Unpacker;
 use super::{Client, Inner};
 use crate::engine::{
-    ConsumerId, GroupConfig, GroupError, GroupEvent, Member, Rebalance, RequestId, TopicPartition,
+    Commits, ConsumerId, GroupConfig, GroupError, GroupEvent, Member, Rebalance, RequestId,
+    TopicPartition,
 };
 use crate::{Error, Offset, Position};
 
@@ -38,14 +40,14 @@ use crate::{Error, Offset, Position};
 /// ```
 ///
 /// Async code calls [`recv`](Self::recv), or uses the consumer as a `futures_core::Stream`. Dropping the consumer commits
-/// and leaves the group in the background. [`close`](Self::close) tells the outcome.
+/// and leaves the group in the background, once its records in progress have ended. [`close`](Self::close) does not
+/// wait for those, and tells the outcome.
 pub struct GroupConsumer {
-    membership: Membership,
+    membership: Arc<Membership>,
     group: Arc<str>,
     readable: Arc<Signal<()>>,
     unpacker: Unpacker,
     listener: Box<Listener>,
-    has_left: bool,
 }
 
 type Listener = dyn FnMut(&Membership, &Rebalance) + Send + Sync;
@@ -56,6 +58,8 @@ type Next<D> = fn(&mut Member<'_, Token>) -> Option<GroupEvent<D>>;
 pub struct Membership {
     pub(super) inner: Arc<Inner>,
     pub(super) id: ConsumerId,
+    pub(super) commits: Commits,
+    has_left: AtomicBool,
 }
 
 impl Client {
@@ -68,21 +72,20 @@ impl Client {
     /// [`Error::InvalidArgument`] if a name or the subscription is out of bounds.
     pub fn join(&self, config: GroupConfig) -> Result<GroupConsumer, Error> {
         let (group, readable) = (config.group.as_str().into(), Arc::new(Signal::default()));
+        let commits = config.commits;
         let mut step = self.inner.shared.step();
         let core = &mut *step.core;
         let id = core.engine.join(step.now, config, &mut core.effects)?;
         core.notifications.consumers.insert(id, Arc::clone(&readable));
         let unpacker = Unpacker::new(core, id);
         step.finish();
-        let membership = Membership { inner: Arc::clone(&self.inner), id };
-        Ok(GroupConsumer {
-            membership,
-            group,
-            readable,
-            unpacker,
-            listener: Box::new(|_, _| {}),
-            has_left: false,
-        })
+        let membership = Arc::new(Membership {
+            inner: Arc::clone(&self.inner),
+            id,
+            commits,
+            has_left: false.into(),
+        });
+        Ok(GroupConsumer { membership, group, readable, unpacker, listener: Box::new(|_, _| {}) })
     }
 }
 
@@ -156,15 +159,9 @@ impl GroupConsumer {
 
     /// Makes the last automatic commit, and leaves the group. The callback is not called. If that takes longer than
     /// `timeout`, the completion fails, and the next member gets the records since the last commit again.
-    pub fn close_within(mut self, timeout: Duration) -> Completion {
+    pub fn close_within(self, timeout: Duration) -> Completion {
         self.act(|member| member.finish_event());
         self.leave(timeout)
-    }
-
-    fn leave(&mut self, timeout: Duration) -> Completion {
-        self.has_left = true;
-        self.inner.shared.lock().notifications.consumers.remove(&self.id);
-        self.begin(|member| member.leave_within(timeout))
     }
 
     fn poll<D>(
@@ -263,6 +260,12 @@ impl Membership {
         self.act(|member| member.rewind_to_committed());
     }
 
+    fn leave(&self, timeout: Duration) -> Completion {
+        self.has_left.store(true, Ordering::Relaxed);
+        self.inner.shared.lock().notifications.consumers.remove(&self.id);
+        self.begin(|member| member.leave_within(timeout))
+    }
+
     fn act<R>(&self, act: impl FnOnce(&mut Member<'_, Token>) -> R) -> Option<R> {
         let mut step = self.inner.shared.step();
         let core = &mut *step.core;
@@ -296,9 +299,9 @@ impl futures_core::Stream for GroupConsumer {
     }
 }
 
-impl Drop for GroupConsumer {
+impl Drop for Membership {
     fn drop(&mut self) {
-        if !self.has_left {
+        if !*self.has_left.get_mut() {
             self.leave(self.inner.close_timeout);
         }
     }

@@ -1,7 +1,8 @@
 //! The producer for blocking code, futures and callbacks.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::core::Step;
@@ -20,7 +21,7 @@ const RECORDS_PER_STEP: usize = 1024;
 /// ```no_run
 /// # use corelog::{Client, Record};
 /// # let client = Client::builder().address("127.0.0.1:7420").connect()?;
-/// let producer = client.producer();
+/// let mut producer = client.producer();
 /// for order in ["3 apples", "2 pears"] {
 ///     // Returns as soon as the record is accepted. Many records are in flight at once.
 ///     producer.send_and_forget(&Record::to("orders").key("customer 7").value(order))?;
@@ -36,18 +37,25 @@ const RECORDS_PER_STEP: usize = 1024;
 pub struct Producer {
     pub(super) inner: Arc<Inner>,
     /// The client's failures as of this handle's creation, or its last flush.
-    seen: Mutex<ReportedTotals>,
+    seen: ReportedTotals,
+    /// The producer has sent a record without a handle since its last flush.
+    has_unflushed: AtomicBool,
 }
 
 impl Clone for Producer {
     fn clone(&self) -> Self {
-        Self::new(Arc::clone(&self.inner))
+        let inner = Arc::clone(&self.inner);
+        if !self.has_unflushed.load(Ordering::Relaxed) {
+            return Self::new(inner);
+        }
+        // The clone may be flushed in place of the original, and must then get the same failures.
+        Self { inner, seen: self.seen.clone(), has_unflushed: true.into() }
     }
 }
 
 impl Producer {
     pub(super) fn new(inner: Arc<Inner>) -> Self {
-        Self { seen: Mutex::new(inner.shared.failures.reported()), inner }
+        Self { seen: inner.shared.failures.reported(), has_unflushed: false.into(), inner }
     }
 
     /// Sends a record. Blocks while the memory budget is used up, at most for the delivery timeout.
@@ -134,7 +142,16 @@ impl Producer {
     /// # Errors
     /// If the record was not accepted.
     pub fn send_and_forget(&self, record: &Record<'_>) -> Result<(), Error> {
-        self.accept(record, Token::Unreported, true)
+        self.accept_without_handle(record, true)
+    }
+
+    pub(super) fn accept_without_handle(
+        &self,
+        record: &Record<'_>,
+        may_block: bool,
+    ) -> Result<(), Error> {
+        self.has_unflushed.store(true, Ordering::Relaxed);
+        self.accept(record, Token::Unreported, may_block)
     }
 
     /// Creates a producer that reports deliveries to a callback instead of handles. That needs no allocation per record
@@ -158,21 +175,18 @@ impl Producer {
     ///
     /// # Errors
     /// - [`Error::RecordsFailed`] if records have failed since this producer's last flush, and no handle or callback has
-    ///   returned that. It counts the records of all producers of the client. Flush the handle that has sent the
-    ///   records: a new one does not get the failures that an earlier flush has returned.
+    ///   returned that. It counts the records of all producers of the client. Each task flushes the clone that it has sent
+    ///   with, so the flush of another task cannot take its failures away.
     /// - [`Error::WouldDeadlock`] inside a callback of the same client. Lingering batches are still sent.
-    pub fn flush(&self) -> Result<(), Error> {
-        let seen = self.seen().clone();
+    pub fn flush(&mut self) -> Result<(), Error> {
         self.inner.shared.begin_flush().ok_or(Error::WouldDeadlock)?.wait_until(None);
-        self.report_failures(seen)
+        self.report_failures()
     }
 
-    pub(super) async fn flush_async(&self) -> Result<(), Error> {
-        // Read first, so that two flushes of one handle at the same time both get a failure.
-        let seen = self.seen().clone();
+    pub(super) async fn flush_async(&mut self) -> Result<(), Error> {
         let flushed = self.inner.shared.begin_flush().ok_or(Error::WouldDeadlock)?;
         poll_fn(|context| flushed.poll(context)).await;
-        self.report_failures(seen)
+        self.report_failures()
     }
 
     /// Like [`close_within`](Self::close_within), with the [close timeout](super::Builder::close_timeout) of 3 s by default.
@@ -189,12 +203,13 @@ impl Producer {
     /// # Errors
     /// As for [`flush`](Self::flush). [`Error::DeadlineExceeded`] if records are left, which the client keeps sending
     /// for its other handles. [`Client::close`] ends them for certain.
-    pub fn close_within(self, timeout: Duration) -> Result<(), Error> {
-        self.inner.block_on(self.close_async(timeout))
+    pub fn close_within(mut self, timeout: Duration) -> Result<(), Error> {
+        let shared = Arc::clone(&self.inner.shared);
+        shared.check_may_block()?;
+        shared.block_until(None, self.close_async(timeout))?.unwrap_or(Err(Error::Closed))
     }
 
-    pub(super) async fn close_async(&self, timeout: Duration) -> Result<(), Error> {
-        let seen = self.seen().clone();
+    pub(super) async fn close_async(&mut self, timeout: Duration) -> Result<(), Error> {
         let outcome = if Arc::strong_count(&self.inner) == 1 {
             let client = Client { inner: Arc::clone(&self.inner) };
             AsyncClient { client }.close_within(timeout).await
@@ -203,17 +218,12 @@ impl Producer {
             // The failures so far stay new, since their counts would not cover the records that are left.
             flushed.ok_or(Error::DeadlineExceeded { sent: true })?
         };
-        self.report_failures(seen).and(outcome)
+        self.report_failures().and(outcome)
     }
 
-    fn report_failures(&self, mut seen: ReportedTotals) -> Result<(), Error> {
-        let outcome = self.inner.shared.failures.report_since(&mut seen);
-        *self.seen() = seen;
-        outcome
-    }
-
-    fn seen(&self) -> MutexGuard<'_, ReportedTotals> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn report_failures(&mut self) -> Result<(), Error> {
+        *self.has_unflushed.get_mut() = false;
+        self.inner.shared.failures.report_since(&mut self.seen)
     }
 
     fn accept_with_handle(&self, record: &Record<'_>, may_block: bool) -> Result<Delivery, Error> {
@@ -223,12 +233,7 @@ impl Producer {
         Ok(delivery)
     }
 
-    pub(super) fn accept(
-        &self,
-        record: &Record<'_>,
-        token: Token,
-        may_block: bool,
-    ) -> Result<(), Error> {
+    fn accept(&self, record: &Record<'_>, token: Token, may_block: bool) -> Result<(), Error> {
         self.accept_in(self.step()?, record, token, may_block)
     }
 
@@ -317,7 +322,7 @@ impl CallbackProducer {
     /// # Errors
     /// As for [`Producer::flush`].
     pub fn flush(&self) -> Result<(), Error> {
-        self.producer.flush()
+        self.producer.clone().flush()
     }
 
     /// Like [`Producer::close`].

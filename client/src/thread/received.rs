@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use super::core::Shared;
 use super::delivery::Token;
 use super::group::Membership;
-use crate::engine::{ConsumerId, Hold, Member};
+use crate::engine::{Commits, ConsumerId, Hold, Member};
 use crate::{ConsumedRecord, FetchedBatch};
 
 /// A record of a group. It may move to another task or thread.
@@ -19,7 +19,6 @@ pub type GroupBatch = Received<FetchedBatch>;
 ///
 /// Call [`done`](Self::done) when the work on it is complete. If it is dropped before, as by an error, a panic or a canceled
 /// task, the group gets it again after a restart or a rebalance. The member reports [`Error::NotDone`](crate::Error::NotDone).
-#[derive(Debug)]
 #[must_use = "call `done` after the work, or the group commits nothing from here on"]
 pub struct Received<D> {
     content: D,
@@ -27,11 +26,15 @@ pub struct Received<D> {
     hold: Option<Hold>,
     member: ConsumerId,
     client: Weak<Shared>,
+    /// Keeps a dropped consumer in its group for the last automatic commit. Adapters drop a stream before its last records.
+    _membership: Option<Arc<Membership>>,
 }
 
 impl<D> Received<D> {
-    pub(super) fn new(content: D, hold: Option<Hold>, membership: &Membership) -> Self {
+    pub(super) fn new(content: D, hold: Option<Hold>, membership: &Arc<Membership>) -> Self {
+        let awaits_commit = hold.is_some() && membership.commits != Commits::Manual;
         Self {
+            _membership: awaits_commit.then(|| Arc::clone(membership)),
             content,
             hold,
             member: membership.id,
@@ -67,5 +70,11 @@ impl<D> Deref for Received<D> {
 impl<D> Drop for Received<D> {
     fn drop(&mut self) {
         self.end(|member, hold| member.on_dropped(hold));
+    }
+}
+
+impl<D: std::fmt::Debug> std::fmt::Debug for Received<D> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.content.fmt(f)
     }
 }

@@ -244,7 +244,8 @@ fn code_inside_one_client_may_wait_for_records_that_were_sent_outside_of_it() {
     let (_peer, address) = Peer::start();
     let first = producers_of_three_clients(address).remove(0);
     let linger = Duration::from_secs(3_600);
-    let second = Client::builder().address(address).linger(linger).connect().unwrap().producer();
+    let mut second =
+        Client::builder().address(address).linger(linger).connect().unwrap().producer();
     let deliveries = Mutex::new(Some(second.send_all(&[record(0, "v")])));
     let (sender, steps) = std::sync::mpsc::channel();
     run_on_io_thread(&first, move || {
@@ -288,7 +289,7 @@ fn batch_is_resent_after_a_lost_connection() {
 fn full_memory_budget_blocks_send_and_refuses_try_send() {
     let (_peer, address) = Peer::start();
     let client = Client::builder().address(address).memory_max(20_000).connect().unwrap();
-    let producer = client.producer();
+    let mut producer = client.producer();
     let value = "v".repeat(5000);
     for _ in 0..200 {
         producer.send_and_forget(&record(0, &value)).unwrap();

@@ -406,7 +406,7 @@ fn async_send_waits_for_room_and_drop_does_not_wait() {
     let Some(mut host) = Host::start(1) else { return };
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
         let builder = Client::builder().address(host.config.listen).memory_max(1);
-        let producer = builder.connect_async().await.unwrap().producer();
+        let mut producer = builder.connect_async().await.unwrap().producer();
         let record = Record::to("t");
         host.broker = None;
         let first = producer.send(&record).await.unwrap();

@@ -269,7 +269,7 @@ fn status_counts_due_and_delayed_jobs_apart_without_any_worker() {
     let Some(mut host) = Host::start(1) else { return };
     host.admin().create_queue(&config(|_| {}), QueueStart::Beginning).unwrap();
     let send_delayed = |host: &Host| {
-        let (producer, job) = (host.client.producer(), Record::to("t").delay(HOUR));
+        let (mut producer, job) = (host.client.producer(), Record::to("t").delay(HOUR));
         (0..500).for_each(|_| producer.send_and_forget(&job).unwrap());
         producer.flush().unwrap();
     };

@@ -95,6 +95,29 @@ fn record_of_a_panicking_thread_is_reported_and_holds_the_commit_until_it_is_don
     assert_eq!(host.committed(), [4]);
 }
 
+/// The adapters drop the member as soon as its stream has ended.
+#[tokio::test]
+async fn records_that_finish_after_the_drop_of_their_stream_are_committed() {
+    let Some(host) = Host::start(1) else { return };
+    host.send("t", 0, 12);
+    let records: Vec<_> = join(&host).take(10).collect().await;
+    records.into_iter().for_each(|record| record.unwrap().done());
+    until(|| host.committed() == [10]);
+}
+
+#[test]
+fn commits_go_on_after_a_seek_behind_a_dropped_record() {
+    let Some(host) = Host::start(1) else { return };
+    host.send("t", 0, 2);
+    let mut member = join(&host);
+    drop(next(&mut member));
+    member.recv_blocking(PATIENCE).unwrap_err();
+    member.seek("t", 0, corelog::Position::Offset(Offset(1))).unwrap();
+    next(&mut member).done();
+    member.commit().wait().unwrap();
+    assert_eq!(host.committed(), [2]);
+}
+
 #[test]
 fn next_owner_gets_the_record_that_was_in_progress_at_a_revocation() {
     let Some(host) = Host::start(2) else { return };

@@ -29,7 +29,7 @@ fn stop_broker(host: &mut Host) {
 #[test]
 fn flush_of_each_producer_returns_the_unreceived_failures_once() {
     let Some(host) = Host::start(1) else { return };
-    let [producer, neighbour] = [(); 2].map(|()| host.client.producer());
+    let [mut producer, mut neighbour] = [(); 2].map(|()| host.client.producer());
     let mistyped = Record::to("ordres");
     producer.send_and_forget(&mistyped).unwrap();
     drop(producer.send(&mistyped).unwrap());
@@ -39,6 +39,7 @@ fn flush_of_each_producer_returns_the_unreceived_failures_once() {
     producer.send_all(&[mistyped]).wait().unwrap_err();
 
     assert_eq!(failed(neighbour.flush()), (4, 0));
+    assert_eq!(failed(producer.clone().flush()), (4, 0));
     assert_eq!(failed(producer.flush()), (4, 0));
     assert_eq!([producer.flush(), host.client.producer().flush()], [Ok(()), Ok(())]);
 }
@@ -48,7 +49,7 @@ fn expired_records_are_not_stored_after_an_outage_and_their_neighbours_are() {
     let Some(mut host) = Host::start(1) else { return };
     host.send("t", 0, 1);
     stop_broker(&mut host);
-    let producer = host.client.producer();
+    let mut producer = host.client.producer();
     for number in 0..20 {
         producer.send_and_forget(&Record::to("t").value(&[number]).deadline(PATIENCE)).unwrap();
         let late = producer.send(&Record::to("t").value("late").deadline(MOMENT)).unwrap();

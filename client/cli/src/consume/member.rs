@@ -115,7 +115,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
             checked_at = Instant::now();
         }
     }
-    consumer.close().wait().map_err(|error| {
+    consumer.close_within(context.close_timeout()).wait().map_err(|error| {
         failure(error)
             .fix(format!("the last records may be printed again; see `corelog group lag {group}`"))
     })

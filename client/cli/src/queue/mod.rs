@@ -160,7 +160,7 @@ fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<
             .push(worker.ack(receipts, if command.accept { &Ack::Accept } else { &Ack::Detach }));
     }
     // A worker that is closed gives its answers up if the cluster stays away.
-    worker.close().wait().map_err(&failure)?;
+    worker.close_within(context.close_timeout()).wait().map_err(&failure)?;
     answers.into_iter().try_for_each(|answer| answer.wait().map_err(&failure))
 }
 
@@ -192,7 +192,7 @@ fn answer(context: &Context, output: &mut Output, command: Answer) -> Result<()>
     let (count, failure) = (receipts.len(), of_queue(&name));
     let worker = context.connect()?.queue(name.config()).map_err(&failure)?;
     let answers: Vec<_> = receipts.into_iter().map(|it| worker.ack([it], &ack)).collect();
-    worker.close().wait().map_err(&failure)?;
+    worker.close_within(context.close_timeout()).wait().map_err(&failure)?;
     let mut errors: Vec<_> = answers.into_iter().filter_map(|it| it.wait().err()).collect();
     let count = count - errors.len();
     output.result(&json!({ done: count }), |_| format!("{done}: {count}"))?;

@@ -36,7 +36,10 @@ enum End {
 }
 
 pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<()> {
-    let (client, failure) = (context.connect()?, of_queue(&work.name));
+    let (client, failure) = (
+        context.connect_with(|builder| builder.close_timeout(context.close_timeout()))?,
+        of_queue(&work.name),
+    );
     let config = work.name.config().processing_max(work.processing_max);
     ensure_queue(&context.admin(&client), &config).map_err(&failure)?;
     let shutdown = catch_interrupt()

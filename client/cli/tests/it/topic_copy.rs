@@ -32,7 +32,7 @@ impl Single {
 
     /// Stores one record for each number, in the partitions by turns.
     fn fill(&self, topic: &str, partitions: u32, numbers: std::ops::Range<u32>) {
-        let producer = self.client.producer();
+        let mut producer = self.client.producer();
         for number in numbers {
             let text = number.to_string();
             let headers = [Header { name: "trace", value: Some(text.as_bytes()) }];

@@ -320,6 +320,7 @@ impl<T> Member<'_, T> {
         self.state.owned.entry(reader).and_modify(|it| {
             it.before_seek = it.returned.take().or(it.before_seek).min(target);
             (it.start, it.commits_start) = (position, false);
+            it.forget_dropped_for_seek(position);
         });
         self.consumers.seek(self.cx, reader, position, self.effects);
     }

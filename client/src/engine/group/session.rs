@@ -140,12 +140,15 @@ impl<T> Member<'_, T> {
         self.leave_within(Duration::from_nanos(self.cx.config.request_nanos_max))
     }
 
-    /// Like [`leave`](Self::leave), but gives up after this time. A second call shares the time of the first.
+    /// Like [`leave`](Self::leave), but gives up after this time. A second call can extend the time.
     pub fn leave_within(&mut self, timeout: Duration) -> RequestId {
-        if !matches!(self.state.session.life, Life::Leaving(_)) {
+        let deadline = self.cx.now.after(nanos(timeout));
+        if let Life::Leaving(earlier) = &mut self.state.session.life {
+            *earlier = deadline.max(*earlier);
+        } else {
             self.commit_automatically();
             self.stop_reading();
-            self.state.session.life = Life::Leaving(self.cx.now.after(nanos(timeout)));
+            self.state.session.life = Life::Leaving(deadline);
         }
         let request = self.cx.requests.next_id();
         self.state.session.leave_calls.push(request);

@@ -1,7 +1,7 @@
 //! The records that the application has got and not finished. No commit passes the first of them in a partition.
 //!
 //! A record is *held* while the application has it, and then either *done* or *dropped*. A dropped record stays unfinished
-//! until it is returned again, or until the application commits a later offset by its number.
+//! until it is returned again, or until the application passes it with a seek or `commit_offset`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use corelog_protocol::ids::Offset;
 use super::member::{InProgress, Member, Owned, Stage};
 use super::{Commits, TopicPartition};
 use crate::Error;
-use crate::engine::{AssignmentId, Monotonic};
+use crate::engine::{AssignmentId, Monotonic, Position};
 
 /// The unfinished records of one partition.
 #[derive(Debug, Default)]
@@ -43,6 +43,15 @@ impl Owned {
         let offset = self.dropped()?.start;
         let TopicPartition { topic, partition } = self.name.clone();
         Some(Error::NotDone { topic, partition, offset })
+    }
+
+    /// A seek in front of the dropped records returns those that still exist. A seek behind them skips them on purpose.
+    pub(super) fn forget_dropped_for_seek(&mut self, position: Position) {
+        self.unfinished.dropped = self.dropped().filter(|dropped| match position {
+            Position::Beginning | Position::End => false,
+            Position::Offset(target) => dropped.start < target && target < dropped.end,
+            _ => true,
+        });
     }
 
     /// The dropped records that no commit covers.

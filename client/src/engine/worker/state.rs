@@ -272,7 +272,8 @@ impl<T> Worker<'_, T> {
 
     /// Like [`drain`](Self::drain). If answers are still open after this time, they fail and the worker ends.
     pub fn drain_within(&mut self, timeout: Duration) -> RequestId {
-        self.state.drain_deadline.get_or_insert(self.cx.now.after(nanos(timeout)));
+        self.state.drain_deadline =
+            self.state.drain_deadline.max(Some(self.cx.now.after(nanos(timeout))));
         self.drain()
     }
 

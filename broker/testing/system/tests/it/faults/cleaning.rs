@@ -88,7 +88,7 @@ fn measure(background: Background, folder: &Path, options: &Options) -> Result<(
         client.admin().create_topic_with(topic, settings)?;
     }
     // The scrub rests for a minute when it has read everything. These old records keep it busy throughout.
-    let (producer, old) = (client.producer(), vec![7; 256 << 10]);
+    let (mut producer, old) = (client.producer(), vec![7; 256 << 10]);
     let scrub_seconds = 2 * (LEAD_TIME.as_secs() + 10);
     for _ in 0..scrub_seconds * scrub_bytes_per_second / old.len() as u64 {
         producer.send_and_forget(&Record::to("kept").value(&old))?;

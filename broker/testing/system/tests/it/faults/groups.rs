@@ -157,7 +157,7 @@ fn churn(brokers: &Brokers) -> Result<()> {
     (0..members).try_for_each(|_| pool.start_member())?;
     pool.await_stable()?;
 
-    let producer = client.producer();
+    let mut producer = client.producer();
     let (stop, stopped) = channel::<()>();
     let load = std::thread::spawn(move || {
         let (begin, mut sent) = (Instant::now(), 0);

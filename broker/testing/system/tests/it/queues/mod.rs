@@ -28,7 +28,7 @@ fn fill(
     count: u64,
     mut due: impl FnMut() -> Option<Due>,
 ) -> Result<()> {
-    let producer = client.producer();
+    let mut producer = client.producer();
     for _ in 0..count {
         let mut record = Record::to(topic).value(&[7; VALUE_BYTES]);
         record.due = due();

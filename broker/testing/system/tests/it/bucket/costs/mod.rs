@@ -69,7 +69,7 @@ impl Setup<'_> {
 /// Writes records of one size to the partitions of a topic in turn.
 fn fill(client: &Client, topic: &str, record_bytes: usize, bytes: usize) -> Result<()> {
     let partitions = client.admin().describe_topic(topic)?.settings.partitions;
-    let producer = client.producer();
+    let mut producer = client.producer();
     let value = vec![7; record_bytes];
     for partition in (0..partitions).cycle().take(bytes / record_bytes) {
         producer.send_and_forget(&Record::to(topic).partition(partition).value(&value))?;
