@@ -13,6 +13,7 @@ use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 use corelog_rig::interrupt::{EXIT_INTERRUPTED, Interrupted};
 
+use crate::harness::{EXIT_ERROR, Status};
 use crate::place::OnDisk;
 
 #[derive(Parser)]
@@ -42,24 +43,22 @@ fn main() -> ExitCode {
         .with_writer(io::stderr)
         .init();
     match run(Arguments::parse().command) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
+        Ok(status) => status.into(),
         Err(error) => {
             eprintln!("corelog-bench: {error:#}");
-            if error.is::<Interrupted>() { EXIT_INTERRUPTED.into() } else { ExitCode::FAILURE }
+            if error.is::<Interrupted>() { EXIT_INTERRUPTED.into() } else { EXIT_ERROR.into() }
         }
     }
 }
 
-/// Returns whether everything was as it should be.
-fn run(command: Command) -> Result<bool> {
+fn run(command: Command) -> Result<Status> {
     // Rejects a wrong `CORELOG_RUNTIME_IO` before any command relies on it.
     corelog_rig::brokers::io::choose()?;
     match command {
         Command::Harness(command) => harness::run(command),
-        Command::Demo(command) => command.run(demo::run),
-        Command::Floor(command) => command.run(floor::report).map(|()| true),
-        Command::Neighbours(command) => command.run(neighbours::run),
+        Command::Demo(command) => command.run(demo::run).map(Status::passed_if),
+        Command::Floor(command) => command.run(floor::report).map(|()| Status::Passed),
+        Command::Neighbours(command) => command.run(neighbours::run).map(Status::passed_if),
     }
 }
 

@@ -1,53 +1,70 @@
-//! Measures how often `compare` finds no difference between a broker and itself, and how often it finds a delay that
-//! makes a broker a tenth slower. Both counts depend on the host's noise, so they are only printed: pass `--nocapture`.
-//! The unit tests in `ratio.rs` judge the statistics, on generated samples.
+//! Counts the verdicts of `compare` on a broker against itself, and against one that is frozen now and then. The counts
+//! depend on the host's noise, so they are only printed: pass `--nocapture`. The tests of the rig's `verdict` judge the
+//! statistics, on recorded samples.
 //!
 //! Twenty attempts take some fifteen minutes. With `CORELOG_TRIES=3` there are three.
 
 mod support;
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Stdio;
+use std::thread::sleep;
+use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use support::{bench, succeeds};
+use support::{NO_BOUNDS, bench, words};
 
-/// A disturbed comparison has no verdict. This test counts the verdicts, so no machine reaches its bounds.
-const SCENARIO: &str = concat!(
-    include_str!("../scenarios/single-durable.toml"),
-    "[bounds]\nsteal_percent = 1e6\nothers_percent = 1e6\njitter_us = 1_000_000_000\n"
-);
-
-fn compare(folder: &Path, arguments: &[&str]) -> Value {
+/// Returns `compare.json`. B's broker is frozen for `stall` at a time, in a twentieth of all time.
+fn compare(folder: &Path, stall: Option<Duration>) -> Value {
     let scenario = folder.join("unbounded.toml");
-    std::fs::write(&scenario, SCENARIO).unwrap();
+    let text = [include_str!("../scenarios/single-durable.toml"), NO_BOUNDS].concat();
+    std::fs::write(&scenario, text).unwrap();
 
-    let mut compare = bench(&["compare", "own", "own", "--rounds", "20", "--seconds", "0.3"]);
-    compare.arg("--scenario").arg(scenario);
-    succeeds(compare.arg("--out").arg(folder).args(arguments));
-    let text = std::fs::read_to_string(folder.join("compare.json")).unwrap();
-    serde_json::from_str(&text).unwrap()
+    let mut command = bench(&words("compare own own --rounds 20 --seconds 0.4 --scenario"));
+    let mut child =
+        command.arg(scenario).arg("--out").arg(folder).stdout(Stdio::null()).spawn().unwrap();
+    while let Some(stall) = stall
+        && child.try_wait().unwrap().is_none()
+    {
+        // The bench starts A's broker first.
+        let children = corelog_rig::os::fact(&format!("/proc/{0}/task/{0}/children", child.id()));
+        if let Some(b) = children.split(' ').nth(1).and_then(|id| Pid::from_raw(id.parse().ok()?)) {
+            _ = kill_process(b, Signal::STOP);
+            sleep(stall);
+            _ = kill_process(b, Signal::CONT);
+        }
+        sleep(19 * stall);
+    }
+
+    assert_ne!(child.wait().unwrap().code(), Some(2));
+    serde_json::from_slice(&std::fs::read(folder.join("compare.json")).unwrap()).unwrap()
 }
 
 #[test]
-fn verdicts_on_equal_brokers_and_on_a_slower_one_are_counted() {
+fn verdicts_on_equal_brokers_and_on_a_stalling_one_are_counted() {
     let tries: u32 = std::env::var("CORELOG_TRIES").map_or(20, |tries| tries.parse().unwrap());
     let folder = tempfile::tempdir().unwrap();
-    let (mut same, mut found) = (0, 0);
-    for number in 1..=tries {
-        let own = compare(folder.path(), &[]);
-        let conclusion = own["conclusion"].as_str().unwrap();
-        same += u32::from(conclusion.starts_with("No difference"));
-        let ratio = own["lines"][0]["ratio"]["middle"].as_f64().unwrap();
-        println!("try {number}, itself: {ratio:.3}, {conclusion}");
+    let mut counts = BTreeMap::<String, u32>::new();
+    let mut tails = Vec::new();
+    for _ in 0..tries {
+        let own = compare(folder.path(), None);
+        tails.push(own["lines"][1]["a_value"].as_f64().unwrap());
 
-        // Delays B's flushes by a tenth of A's present latency.
-        let micros = (own["lines"][0]["a_value"].as_f64().unwrap() / 1e3 / 10.0).round();
-        let delay = format!("CORELOG_DELAYS=flush={micros}");
-        let slower = compare(folder.path(), &["--b-env", &delay]);
-        let conclusion = slower["conclusion"].as_str().unwrap();
-        found += u32::from(conclusion.starts_with("A difference: B is worse"));
-        let ratio = slower["lines"][0]["ratio"]["middle"].as_f64().unwrap();
-        println!("try {number}, flush {micros} µs longer: {ratio:.3}, {conclusion}");
+        // One record in 20 meets a stall, so one in 100 waits for four fifths of it. That triples the p99.
+        let p99_seconds = corelog_rig::latency::median(tails.clone()) / 1e9;
+        let stalled =
+            compare(folder.path(), Some(Duration::from_secs_f64(3.0 * p99_seconds / 0.8)));
+
+        for (name, report) in [("itself", own), ("stalled", stalled)] {
+            let [p50, p99] =
+                [0, 1].map(|line| report["lines"][line]["ratio"]["middle"].as_f64().unwrap());
+            println!("{name}: p50 {p50:.2}, p99 {p99:.2}, {}", report["verdict"]);
+            *counts
+                .entry(format!("{name}: {}", report["verdict"].as_str().unwrap()))
+                .or_default() += 1;
+        }
     }
-    println!("the same in {same} of {tries}, found in {found} of {tries}");
+    println!("{counts:#?}");
 }

@@ -6,9 +6,40 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 /// A histogram up to a minute, with three digits.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(from = "Counts", into = "Counts")]
 pub struct Latencies {
     histogram: Histogram<u64>,
+}
+
+/// A histogram as it is stored: each time in ns, with the number of its samples.
+#[derive(Serialize, Deserialize)]
+pub struct Counts(Vec<(u64, u64)>);
+
+impl Counts {
+    pub fn of(histogram: &Histogram<u64>) -> Self {
+        let steps = histogram.iter_recorded();
+        Self(steps.map(|step| (step.value_iterated_to(), step.count_at_value())).collect())
+    }
+
+    pub fn added_to(self, mut histogram: Histogram<u64>) -> Histogram<u64> {
+        for (nanos, count) in self.0 {
+            histogram.saturating_record_n(nanos, count);
+        }
+        histogram
+    }
+}
+
+impl From<Latencies> for Counts {
+    fn from(latencies: Latencies) -> Self {
+        Self::of(&latencies.histogram)
+    }
+}
+
+impl From<Counts> for Latencies {
+    fn from(counts: Counts) -> Self {
+        Self { histogram: counts.added_to(Self::default().histogram) }
+    }
 }
 
 /// Nanoseconds.
@@ -51,6 +82,10 @@ impl Latencies {
 
     pub fn add(&mut self, other: &Self) {
         self.histogram.add(&other.histogram).expect("all histograms have the same bounds");
+    }
+
+    pub fn histogram(&self) -> &Histogram<u64> {
+        &self.histogram
     }
 
     pub fn count(&self) -> u64 {

@@ -2,6 +2,7 @@
 //!
 //! - [`brokers`] starts and stops processes, and [`bucket`] gives them an object store.
 //! - [`run`] sends the load of a [`scenario`] through one of the [`drivers`], and [`history`] checks every record.
+//! - [`verdict`] compares the samples of two runs.
 //! - [`faults`] kills, freezes and cuts off brokers. A test of safety begins with [`faults::prove`].
 //! - [`load`] and [`kafka`] speak the protocols without a client library, and [`floor`] measures the bare machine.
 //!
@@ -27,6 +28,7 @@ pub mod rounds;
 pub mod run;
 pub mod scenario;
 pub mod schedule;
+pub mod verdict;
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 

@@ -21,9 +21,13 @@ impl<T> Mailbox<T> {
         self.lock().append(values);
     }
 
-    /// Moves everything into `taken`, which is empty.
+    /// Moves everything to the end of `taken`.
     pub fn take(&self, taken: &mut Vec<T>) {
-        std::mem::swap(&mut *self.lock(), taken);
+        if taken.is_empty() {
+            std::mem::swap(&mut *self.lock(), taken);
+        } else {
+            taken.append(&mut self.lock());
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<T>> {

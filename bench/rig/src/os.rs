@@ -3,6 +3,7 @@
 //!
 //! This file has all the `unsafe` of this crate, except for the floor's ring.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::mem::MaybeUninit;
 use std::num::NonZero;
@@ -215,7 +216,18 @@ pub fn processors() -> usize {
 
 /// User and system time of another process so far, seconds; 0 if it has exited.
 pub fn cpu_seconds_of(process: u32) -> f64 {
-    let text = fact(&format!("/proc/{process}/stat"));
+    cpu_seconds_in(&format!("/proc/{process}/stat"))
+}
+
+/// The same for each thread of this process, by its id.
+pub fn cpu_seconds_by_thread() -> BTreeMap<String, f64> {
+    let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    let ids = threads.filter_map(|thread| thread.file_name().into_string().ok());
+    ids.map(|id| (id.clone(), cpu_seconds_in(&format!("/proc/self/task/{id}/stat")))).collect()
+}
+
+fn cpu_seconds_in(stat_file: &str) -> f64 {
+    let text = fact(stat_file);
     // The name, in parentheses, may contain anything. The times are the 12th and 13th field after it.
     let rest = text.rsplit_once(')').map_or("", |(_, rest)| rest);
     let ticks =

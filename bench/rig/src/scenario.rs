@@ -1,7 +1,10 @@
 //! A load test as a TOML file. `bench/README.md` explains every key; an unknown key is an error.
 
+use std::sync::Arc;
+
 use anyhow::{Result, bail, ensure};
 use corelog_protocol::Durability;
+use corelog_protocol::batch::Compression;
 use serde::{Deserialize, Serialize};
 
 use crate::history::content::HEAD_BYTES;
@@ -37,6 +40,9 @@ pub struct Scenario {
     /// Times of a replayed trace, ns.
     #[serde(skip)]
     pub trace: Vec<u64>,
+    /// The bytes of [`Messages::payload`].
+    #[serde(skip)]
+    pub payload: Arc<[u8]>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,30 +53,52 @@ pub struct Messages {
     /// Distinct keys of each producer; 0: messages have no key.
     pub keys: u64,
     /// Not `none`, which has no acknowledgment to measure.
-    #[serde(with = "level")]
+    #[serde(with = "by_name")]
     pub level: Durability,
     /// Number of producers. They send in turn, each in its own order.
     pub producers: u32,
-    /// Clients that the producers share, each with its own connections; 0: one per producer, at most 4.
+    /// Clients that the producers share, each with its own connections; 0: one per producer, at most 4 or one per thread.
     pub connections: u32,
     /// How long the client may wait for more messages before it sends a batch.
     pub linger_us: u64,
     /// How long before a message is due the sender stops to sleep and spins.
     pub spin_us: u64,
+    /// Threads that send. As many consumers divide the partitions, and verify them.
+    pub threads: u32,
+    #[serde(with = "by_name")]
+    pub compression: Compression,
+    /// The source of the values' bytes. `None`: they are random.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub payload: Option<Payload>,
+    /// Settings of the driver's client library, by the names that they have there.
+    #[serde(skip_serializing_if = "toml::Table::is_empty")]
+    pub client: toml::Table,
 }
 
-/// A durability level by its name in the client.
-mod level {
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged, deny_unknown_fields, expecting = "`file`, or `random_share` and `variants`")]
+pub enum Payload {
+    /// The values are consecutive pieces of this file.
+    File { file: String },
+    /// So many different values, each with this share of random bytes, and zeros behind them.
+    Mixed { random_share: f64, variants: u32 },
+}
+
+/// Stores a durability level or a compression by its name in the client.
+mod by_name {
+    use std::fmt::Display;
+    use std::str::FromStr;
+
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    use super::Durability;
-
-    pub fn serialize<S: Serializer>(level: &Durability, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(level)
+    pub fn serialize<S: Serializer>(value: &impl Display, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(value)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Durability, D::Error> {
+    pub fn deserialize<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
+        from: D,
+    ) -> Result<T, D::Error> {
         String::deserialize(from)?.parse().map_err(D::Error::custom)
     }
 }
@@ -104,6 +132,9 @@ pub struct Readers {
     /// After the run the brokers' caches are emptied, and a new consumer reads everything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub backlog: bool,
+    /// Time that every consumer spends on a message. Once the sending has ended, only that of the backlog does.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub work_us: u32,
 }
 
 fn is_zero(count: &u32) -> bool {
@@ -208,6 +239,10 @@ impl Default for Messages {
             connections: 0,
             linger_us: 0,
             spin_us: 0,
+            threads: 1,
+            compression: Compression::None,
+            payload: None,
+            client: toml::Table::new(),
         }
     }
 }
@@ -231,10 +266,17 @@ impl Default for Bounds {
 }
 
 impl Messages {
+    /// The names and values of [`Self::client`].
+    pub fn client_settings(&self) -> impl Iterator<Item = (&str, String)> {
+        let text =
+            |value: &toml::Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        self.client.iter().map(move |(name, value)| (name.as_str(), text(value)))
+    }
+
     /// Number of clients.
     pub fn clients(&self) -> u32 {
         match self.connections {
-            0 => self.producers.min(4),
+            0 => self.producers.min(self.threads.max(4)),
             wanted => wanted.min(self.producers),
         }
     }
@@ -256,6 +298,7 @@ impl Scenario {
             faults: Vec::new(),
             bounds: Bounds::default(),
             trace: Vec::new(),
+            payload: Arc::default(),
         }
     }
 
@@ -323,9 +366,14 @@ impl Scenario {
         within("messages.bytes", self.messages.bytes as f64, HEAD_BYTES as f64, 900_000.0)?;
         within("messages.producers", self.messages.producers.into(), 1.0, 10_000.0)?;
         within("messages.connections", self.messages.connections.into(), 0.0, 1_000.0)?;
+        within("messages.threads", self.messages.threads.into(), 1.0, 256.0)?;
+        ensure!(
+            self.messages.threads <= self.messages.clients(),
+            "each of `messages.threads` needs a client: raise `messages.producers` or `messages.connections`"
+        );
         within("messages.keys", self.messages.keys as f64, 0.0, 1e6)?;
         within("topics.count", self.topics.count.into(), 1.0, 100_000.0)?;
-        within("topics.partitions", self.topics.partitions.into(), 1.0, 1_000.0)?;
+        within("topics.partitions", self.topics.partitions.into(), 1.0, 10_000.0)?;
         within("readers.catch_up", self.readers.catch_up.into(), 0.0, 16.0)?;
         within("readers.fan_out", self.readers.fan_out.into(), 0.0, 1_000.0)?;
         if let Some(shared) = &self.readers.shared {

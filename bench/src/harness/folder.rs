@@ -1,37 +1,80 @@
-//! The folder of a result: `result.json`, `scenario.toml` with its trace, HDR logs, `report.html`.
+//! The folder of a result: `result.json`, `samples.json`, `scenario.toml` with its files, HDR logs, `report.html`.
 
 use std::fs;
 use std::path::Path;
 
-use anyhow::Result;
-use corelog_rig::results::Series;
+use anyhow::{Context, Result};
+use corelog_rig::results::Samples;
+use corelog_rig::scenario::Payload;
 use corelog_rig::schedule::Plan;
 use serde::Serialize;
 
 use super::outcome::Outcome;
-use super::{hlog, page};
+use super::{hlog, page, scenario, text};
 
+const SAMPLES: &str = "samples.json";
+const SCENARIO: &str = "scenario.toml";
 const TRACE: &str = "trace.txt";
+const PAYLOAD: &str = "payload.bin";
 
-pub fn write(folder: &Path, outcome: &Outcome, series: &Series) -> Result<()> {
-    let mut outcome = outcome.clone();
-    fs::create_dir_all(folder)?;
-    if let Plan::Trace { file } = &mut outcome.scenario.schedule {
-        TRACE.clone_into(file);
-        let times =
-            outcome.scenario.trace.iter().map(|time| format!("{:.9}\n", *time as f64 / 1e9));
-        fs::write(folder.join(TRACE), times.collect::<String>())?;
+/// The contents of such a folder.
+pub struct Stored {
+    pub outcome: Outcome,
+    pub samples: Samples,
+}
+
+impl Stored {
+    /// Writes the folder, and prints the report.
+    pub fn publish(&self, folder: &Path) -> Result<()> {
+        // Neither a folder that cannot be written nor a closed output may cost the whole run.
+        let written = self.write(folder);
+        println!("{}", text::render(&self.outcome));
+        written.with_context(|| format!("cannot write {}", folder.display()))?;
+        println!("{}", folder.join("report.html").display());
+        Ok(())
     }
-    let scenario = toml::to_string(&outcome.scenario)?;
-    fs::write(folder.join("scenario.toml"), scenario)?;
-    write_report(folder, "result.json", &outcome, &page::render(&outcome))?;
-    let began = outcome.began_unix_seconds;
-    hlog::write(folder, "service", series, began, |interval| &interval.service)?;
-    if outcome.is_open_loop {
-        hlog::write(folder, "response", series, began, |interval| &interval.response)?;
-        hlog::write(folder, "end-to-end", series, began, |interval| &interval.end_to_end)?;
+
+    fn write(&self, folder: &Path) -> Result<()> {
+        let mut outcome = self.outcome.clone();
+        fs::create_dir_all(folder)?;
+
+        // The scenario names copies of its files. So the folder can be moved, and tells no path.
+        let scenario = &mut outcome.scenario;
+        if let Plan::Trace { file } = &mut scenario.schedule {
+            TRACE.clone_into(file);
+            let times = scenario.trace.iter().map(|time| format!("{:.9}\n", *time as f64 / 1e9));
+            fs::write(folder.join(TRACE), times.collect::<String>())?;
+        }
+        if let Some(Payload::File { file }) = &mut scenario.messages.payload {
+            PAYLOAD.clone_into(file);
+            fs::write(folder.join(PAYLOAD), &scenario.payload)?;
+        }
+        fs::write(folder.join(SCENARIO), toml::to_string(scenario)?)?;
+        fs::write(folder.join(SAMPLES), serde_json::to_vec(&self.samples)?)?;
+        write_report(folder, "result.json", &outcome, &page::render(&outcome))?;
+
+        let series = &self.samples.series;
+        let began = outcome.began_unix_seconds;
+        hlog::write(folder, "service", series, began, |interval| &interval.service)?;
+        if outcome.is_open_loop {
+            hlog::write(folder, "response", series, began, |interval| &interval.response)?;
+            hlog::write(folder, "end-to-end", series, began, |interval| &interval.end_to_end)?;
+        }
+        Ok(())
     }
-    Ok(())
+
+    pub fn read(folder: &Path) -> Result<Self> {
+        let mut outcome = Outcome::read(folder)?;
+        scenario::load_files(&mut outcome.scenario, |file| Ok(fs::read(folder.join(file))?))
+            .with_context(|| folder.display().to_string())?;
+
+        let path = folder.join(SAMPLES);
+        let bytes = fs::read(&path).with_context(|| {
+            format!("{} is needed; a result of release 0.4.0 must be measured again from its {SCENARIO}", path.display())
+        })?;
+        let samples = serde_json::from_slice(&bytes).with_context(|| path.display().to_string())?;
+        Ok(Self { outcome, samples })
+    }
 }
 
 /// Writes a result as JSON, and its page.

@@ -11,17 +11,17 @@ mod compare;
 mod drivers;
 mod floors;
 mod folder;
+mod gate;
 mod hlog;
 mod host;
+mod merge;
 mod outcome;
 mod page;
-mod ratio;
 mod scenario;
 mod sweep;
 mod target;
 mod text;
 mod trial;
-mod verify;
 
 use std::path::{Path, PathBuf};
 
@@ -30,9 +30,14 @@ use clap::{Args, Subcommand};
 use corelog_broker::config::Config;
 use corelog_broker::{Broker, StopSignal};
 use corelog_rig::brokers;
+use corelog_rig::interrupt::Interrupted;
 use corelog_rig::run::Progress;
 use corelog_rig::scenario::{Fault, FaultKind, Scenario};
 use corelog_rig::schedule::Plan;
+use folder::Stored;
+use gate::Gate;
+pub use gate::{EXIT_ERROR, Status};
+use merge::Together;
 use outcome::Outcome;
 use scenario::{LoadOptions, shipped};
 use target::{Session, Target};
@@ -43,23 +48,26 @@ pub enum Command {
     ///
     /// Describe the load with options, as in `corelog-bench run --rate 10000 --size 1KiB --partitions 12`, or name a
     /// scenario. With both, the options replace those keys of the scenario.
+    ///
+    /// Exits with 0 if the run has passed, and with 1 if records were lost or refused, or an objective was missed. 3 means
+    /// that the machine or the bench may have missed it, and 2 that the run could not be made.
     Run(Box<RunArguments>),
     /// Run scenarios briefly, without floor and report, and print their figures as JSON
     #[command(hide = true)]
     Trial(trial::Arguments),
     /// Find the highest rate that meets an objective
-    Sweep(sweep::Arguments),
-    /// Measure two brokers in turns, and report whether they differ
-    Compare(compare::Arguments),
+    Sweep(Box<sweep::Arguments>),
+    /// Say whether B is worse than A: two brokers in turns, or stored results
+    ///
+    /// Exits with 0 if B is the same or better, with 1 if it is worse or records were lost or refused, and with 3 if
+    /// that is unknown. 2 means that the comparison could not be made.
+    Compare(Box<compare::Arguments>),
     /// Run a scenario against Corelog's native port, its Kafka port and your Kafka, and write one report
     BesideKafka(beside_kafka::Arguments),
     /// Draw stored results of `beside-kafka` as one chart
     Chart(beside_kafka::chart::Arguments),
-    /// Repeat a stored run, and report for each figure whether it is the same
-    ///
-    /// Exits with 0 if every message was verified and no figure differs, else with 1: also if the figures differ only
-    /// because the machine was disturbed. The report says so.
-    Verify(verify::Arguments),
+    /// Make one report from the runs of several machines
+    Merge(merge::Arguments),
     /// Write the report of a stored result again
     Page {
         /// Folder of the result
@@ -83,8 +91,10 @@ pub enum Command {
 
 #[derive(Args)]
 pub struct RunArguments {
-    /// TOML file, or name of a shipped scenario
+    /// TOML file, name of a shipped scenario, or a workload file of OpenMessaging
     scenario: Option<String>,
+    #[command(flatten)]
+    gate: Gate,
     /// Print the scenario as a TOML file, and run nothing
     #[arg(long)]
     print_scenario: bool,
@@ -104,46 +114,48 @@ pub struct RunArguments {
     freeze_at: Option<f64>,
     #[command(flatten)]
     load: LoadOptions,
+    #[command(flatten)]
+    together: Together,
 }
 
-/// Returns whether everything was as it should be.
-pub fn run(command: Command) -> Result<bool> {
+pub fn run(command: Command) -> Result<Status> {
     match command {
         Command::Run(arguments) => run_scenario(*arguments),
-        Command::Trial(arguments) => trial::run(&arguments),
+        Command::Trial(arguments) => trial::run(&arguments).map(|()| Status::Passed),
         Command::Sweep(arguments) => sweep::run(&arguments),
         Command::Compare(arguments) => compare::run(&arguments),
-        Command::BesideKafka(arguments) => beside_kafka::run(&arguments),
-        Command::Chart(arguments) => beside_kafka::chart::run(&arguments).map(|()| true),
-        Command::Verify(arguments) => verify::run(&arguments),
+        Command::BesideKafka(arguments) => beside_kafka::run(&arguments).map(Status::passed_if),
+        Command::Chart(arguments) => beside_kafka::chart::run(&arguments).map(|()| Status::Passed),
+        Command::Merge(arguments) => merge::run(&arguments),
         Command::Page { result, out } => {
             let out = out.unwrap_or_else(|| result.join("report.html"));
             std::fs::write(&out, page::render(&Outcome::read(&result)?))?;
             println!("{}", out.display());
-            Ok(true)
+            Ok(Status::Passed)
         }
         Command::Scenarios { name: Some(name) } => {
             let text = shipped::text(&name);
             print!("{}", text.with_context(|| format!("no scenario {name}"))?);
-            Ok(true)
+            Ok(Status::Passed)
         }
         Command::Scenarios { name: None } => {
             for name in shipped::names() {
                 println!("{name:<24}{}", scenario::read(name)?.title);
             }
-            Ok(true)
+            Ok(Status::Passed)
         }
-        Command::Broker { config } => serve(&config).map(|()| true),
+        Command::Broker { config } => serve(&config).map(|()| Status::Passed),
     }
 }
 
-fn run_scenario(arguments: RunArguments) -> Result<bool> {
+fn run_scenario(arguments: RunArguments) -> Result<Status> {
     let name = arguments.scenario.as_deref();
     let mut scenario = arguments.load.scenario(name)?.scaled(arguments.scale);
     if let Some(at_seconds) = arguments.freeze_at {
         scenario.faults = vec![Fault { what: FaultKind::Freeze, at_seconds, for_seconds: 1.0 }];
     }
     scenario.check().context("the scenario of these options")?;
+    arguments.gate.admit(scenario.schedule.is_open())?;
 
     if arguments.print_scenario {
         ensure!(
@@ -154,13 +166,12 @@ fn run_scenario(arguments: RunArguments) -> Result<bool> {
         // TOML allows no `[[faults]]` after an empty list. Serde must still write that list, because the
         // fingerprints of stored results cover it.
         print!("{}", toml::to_string(&scenario)?.replace("\nfaults = []\n", "\n"));
-        return Ok(true);
+        return Ok(Status::Passed);
     }
 
-    let out = arguments.out.unwrap_or_else(|| results_folder(&stem(name.unwrap_or("run"))));
-    let outcome = run_once(&scenario, &arguments.target, arguments.floor_seconds, &out)?;
-    print!("{}\n{}\n", text::render(&outcome), out.join("report.html").display());
-    Ok(outcome.is_clean())
+    let out = arguments.out.clone().unwrap_or_else(|| results_folder(&stem(name.unwrap_or("run"))));
+    let RunArguments { target, floor_seconds, gate, together, .. } = &arguments;
+    Ok(run_once(scenario, target, *floor_seconds, gate, together, &out)?.outcome.status())
 }
 
 /// Default folder of a result.
@@ -173,23 +184,47 @@ fn stem(name: &str) -> String {
     Path::new(name).file_stem().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Measures the floor, runs the scenario, and writes the result into `out`.
+/// Measures the floor, runs the scenario, prints its report, and writes the result into `out`.
+/// After Ctrl-C it does that for the part that has run, and then fails.
 fn run_once(
-    scenario: &Scenario,
+    mut scenario: Scenario,
     target: &Target,
     floor_seconds: f64,
+    gate: &Gate,
+    together: &Together,
     out: &Path,
-) -> Result<Outcome> {
+) -> Result<Stored> {
     ensure!(
         !target.is_running() || scenario.faults.is_empty(),
         "`faults` need brokers that this command starts: those of --broker or --profile cannot be stopped"
     );
-    let mut session = Session::start(target, scenario)?;
-    let floor = floors::measure(scenario, &session, floor_seconds)?;
-    let measured = session.measure(scenario, Progress::Shown)?;
-    let outcome = Outcome::new(&session, scenario, &measured, floor)?;
-    folder::write(out, &outcome, &measured.series)?;
-    Ok(outcome)
+    together.start_at.map(corelog_rig::run::time_until).transpose()?;
+
+    let mut session = Session::start(target, &scenario)?;
+    let floor = floors::measure(&scenario, &session, floor_seconds)?;
+    let measured =
+        session.measure_until_interrupted(&scenario, Progress::Shown, together.start_at)?;
+
+    let mut notes = Vec::new();
+    if let Some(seconds) = measured.interrupted_at_seconds {
+        if seconds <= scenario.warm_up_seconds {
+            return Err(Interrupted).context("there are no figures before the end of the warm-up");
+        }
+        notes.push(format!(
+            "Interrupted after {seconds:.1} of {} s. The figures are those of that time.",
+            scenario.seconds
+        ));
+        scenario.seconds = seconds;
+        scenario.faults.retain(|fault| fault.at_seconds < seconds);
+    }
+
+    let outcome = Outcome::new(&session, &scenario, &measured, floor)?;
+    let checks = gate.judge(&outcome, &measured.samples.totals.response);
+    let outcome = Outcome { checks, notes, membership: together.membership(), ..outcome };
+    let stored = Stored { outcome, samples: measured.samples };
+    stored.publish(out)?;
+    ensure!(measured.interrupted_at_seconds.is_none(), Interrupted);
+    Ok(stored)
 }
 
 fn serve(config: &Path) -> Result<()> {

@@ -8,16 +8,18 @@ use corelog_protocol::checksum;
 use corelog_rig::drivers::About;
 use corelog_rig::latency::{Latencies, Quantiles, show};
 use corelog_rig::report::{thousands, with_two_digits};
-use corelog_rig::results::ShardStages;
+use corelog_rig::results::{Samples, ShardStages};
 use corelog_rig::run::{CatchUp, Machine, Measured, Resources};
-use corelog_rig::scenario::{Fault, Scenario};
+use corelog_rig::scenario::{Fault, Payload, Scenario};
 use corelog_rig::schedule::Plan;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use super::floors;
 use super::floors::Floor;
+use super::gate::{Check, Status};
 use super::host::Host;
+use super::merge::Membership;
 use super::target::{Origin, Session};
 
 /// Version of the file. Other versions are refused.
@@ -55,6 +57,12 @@ pub struct Outcome {
     pub resources: Vec<Resources>,
     pub floor: Option<Floor>,
     pub ratios: Vec<Ratio>,
+    #[serde(default)]
+    pub checks: Vec<Check>,
+    /// Sentences about the making of this result: that it was interrupted, or merged.
+    #[serde(default)]
+    pub notes: Vec<String>,
+    pub membership: Option<Membership>,
 }
 
 /// Result of the verification.
@@ -158,6 +166,19 @@ pub struct Ratio {
     pub ratio: f64,
 }
 
+impl Checked {
+    fn add(&mut self, other: Self) {
+        self.is_clean &= other.is_clean;
+        self.sent += other.sent;
+        self.acknowledged += other.acknowledged;
+        self.refused += other.refused;
+        self.open += other.open;
+        self.read += other.read;
+        self.anomalies_found += other.anomalies_found;
+        self.anomalies.extend(other.anomalies);
+    }
+}
+
 impl Stages {
     /// The broker's longest stage.
     pub fn longest(&self) -> Option<&Stage> {
@@ -195,14 +216,20 @@ impl Outcome {
     ) -> Result<Self> {
         let (brokers, machine) = (&session.label, measured.conditions);
         let is_open_loop = scenario.schedule.is_open();
-        let figures = figures(scenario, measured);
+        let millions = measured.checked.total().sent as f64 / 1e6;
+        let cpu_seconds = measured.broker_cpu_seconds.filter(|_| millions > 0.0);
+        let figures = Figures {
+            cpu_seconds_per_million: cpu_seconds.map(|seconds| seconds / millions),
+            disk_read_per_byte: measured.disk_read_per_byte,
+            ..figures(scenario, &measured.samples)
+        };
         Ok(Self {
             format: FORMAT,
             first_line: first_line(scenario, &machine),
             is_disturbed: is_disturbed(scenario, &machine),
             is_open_loop,
             scenario: scenario.clone(),
-            about: session.driver(scenario)?.about(),
+            about: measured.about.clone(),
             brokers: brokers.text.clone(),
             origin: brokers.origin,
             fingerprint: fingerprint(scenario, &brokers.settings),
@@ -211,8 +238,8 @@ impl Outcome {
             host: Host::look(session.folder()),
             conditions: machine,
             verdict: checked(measured),
-            intervals: intervals(measured, is_open_loop),
-            stages: stages(measured),
+            intervals: intervals(&measured.samples, is_open_loop),
+            stages: stages(&measured.samples),
             shards: shards(measured),
             catch_up: measured.catch_up.clone(),
             fan_out: measured.fan_out.clone(),
@@ -221,7 +248,42 @@ impl Outcome {
             ratios: ratios(scenario, &figures, &floor),
             figures,
             floor: Some(floor),
+            checks: Vec::new(),
+            notes: Vec::new(),
+            membership: None,
         })
+    }
+
+    /// Adds the result of another machine. `sum` has the samples of both.
+    pub fn add(&mut self, other: Self, sum: &Samples) {
+        self.figures = figures(&self.scenario, sum);
+        self.intervals = intervals(sum, self.is_open_loop);
+        self.stages = stages(sum);
+        self.verdict.add(other.verdict);
+        self.catch_up.extend(other.catch_up);
+        self.fan_out.extend(other.fan_out);
+
+        // One disturbed or saturated bench spoils the sum.
+        let own = self.conditions;
+        if other.is_disturbed && !self.is_disturbed {
+            self.is_disturbed = true;
+            self.first_line = other.first_line;
+            self.conditions = other.conditions;
+        }
+        self.conditions.bench_percent = own.bench_percent.max(other.conditions.bench_percent);
+        self.conditions.busiest_thread_percent =
+            own.busiest_thread_percent.max(other.conditions.busiest_thread_percent);
+
+        // These describe a single bench. The shards' rates stay, since they count the load of all.
+        self.floor = None;
+        self.ratios.clear();
+        self.backlog = None;
+        self.membership = None;
+    }
+
+    pub fn status(&self) -> Status {
+        let checks = self.checks.iter().map(|check| check.status);
+        checks.fold(Status::passed_if(self.is_clean()), Status::max)
     }
 
     /// Whether every message was verified, at least half were acknowledged, and every reader was complete.
@@ -229,16 +291,21 @@ impl Outcome {
         self.verdict.is_clean
     }
 
+    pub fn interval_seconds(&self) -> f64 {
+        // An interrupted run has kept the intervals of its planned length.
+        self.intervals.get(1).map_or(self.scenario.interval_seconds(), |second| second.at_seconds)
+    }
+
     /// The intervals during which the schedule ran from start to end. Later ones have only the last answers.
     pub fn complete_intervals(&self) -> &[Interval] {
-        let count = (self.scenario.seconds / self.scenario.interval_seconds()) as usize;
+        let count = (self.scenario.seconds / self.interval_seconds()) as usize;
         &self.intervals[..count.max(1).min(self.intervals.len())]
     }
 
     /// The longest wait of a message that was due while a fault lasted, or in the interval of its start or end, in ns.
     pub fn pause(&self, fault: &Fault) -> Option<u64> {
-        let starts = fault.at_seconds - self.scenario.interval_seconds()
-            ..=fault.at_seconds + fault.for_seconds;
+        let starts =
+            fault.at_seconds - self.interval_seconds()..=fault.at_seconds + fault.for_seconds;
         let during = self.intervals.iter().filter(|interval| starts.contains(&interval.at_seconds));
         let pause = during
             .filter_map(|interval| Some(interval.response.or(interval.service)?.max))
@@ -259,10 +326,7 @@ impl Outcome {
 
 /// Whether the machine was outside of the scenario's bounds.
 pub fn is_disturbed(scenario: &Scenario, machine: &Machine) -> bool {
-    let bounds = &scenario.bounds;
-    machine.steal_percent > bounds.steal_percent
-        || machine.others_percent.is_some_and(|percent| percent > bounds.others_percent)
-        || machine.jitter_p99_ns > bounds.jitter_us * 1_000
+    machine.disturbance(&scenario.bounds).is_some()
 }
 
 /// The first line of a report: whether the run was disturbed.
@@ -273,11 +337,15 @@ fn first_line(scenario: &Scenario, machine: &Machine) -> String {
     let others_text = others.map_or("unknown".to_owned(), |percent| {
         format!("{percent:.0} % of the processors (bound {} %)", bounds.others_percent)
     });
+    let jitter_bound = if machine.delays_itself() {
+        "under the run's own load".to_owned()
+    } else {
+        format!("bound {} µs", bounds.jitter_us)
+    };
     let facts = format!(
-        "steal {steal:.1} % (bound {} %), other programs {others_text}, wake-ups up to {} µs late at p99 (bound {} µs)",
+        "steal {steal:.1} % (bound {} %), other programs {others_text}, wake-ups up to {} µs late at p99 ({jitter_bound})",
         bounds.steal_percent,
-        jitter / 1_000,
-        bounds.jitter_us
+        jitter / 1_000
     );
     match is_disturbed(scenario, machine) {
         true => format!(
@@ -294,16 +362,18 @@ fn fingerprint(scenario: &Scenario, settings: &str) -> String {
         let times = scenario.trace.iter().flat_map(|time| time.to_le_bytes());
         *file = format!("{:08x}", checksum::crc32c(&times.collect::<Vec<u8>>()));
     }
+    if let Some(Payload::File { file }) = &mut named.messages.payload {
+        *file = format!("{:08x}", checksum::crc32c(&scenario.payload));
+    }
     let text = format!("{}\n{settings}", toml::to_string(&named).unwrap_or_default());
     format!("{:08x}", checksum::crc32c(text.as_bytes()))
 }
 
-fn figures(scenario: &Scenario, measured: &Measured) -> Figures {
-    let totals = &measured.totals;
+/// The figures that follow from the samples alone.
+fn figures(scenario: &Scenario, samples: &Samples) -> Figures {
+    let totals = &samples.totals;
     let is_open = scenario.schedule.is_open();
-    let seconds = measured.seconds_of(scenario);
-    let millions = measured.checked.total().sent as f64 / 1e6;
-    let cpu = measured.broker_cpu_seconds.filter(|_| millions > 0.0);
+    let seconds = samples.seconds_of(scenario);
     Figures {
         due: totals.due,
         acknowledged: totals.acknowledged,
@@ -312,8 +382,8 @@ fn figures(scenario: &Scenario, measured: &Measured) -> Figures {
         first_failure: totals.failures.first().map(|(text, _)| text.to_string()),
         per_second: totals.acknowledged as f64 / seconds,
         megabytes_per_second: totals.bytes as f64 / seconds / 1e6,
-        cpu_seconds_per_million: cpu.map(|cpu| cpu / millions),
-        disk_read_per_byte: measured.disk_read_per_byte,
+        cpu_seconds_per_million: None,
+        disk_read_per_byte: None,
         response: Spread::of(&totals.response).filter(|_| is_open),
         service: Spread::of(&totals.service).unwrap_or_default(),
         end_to_end: Spread::of(&totals.end_to_end).filter(|_| is_open),
@@ -368,9 +438,9 @@ fn too_few_acknowledged(acknowledged: u64, sent: u64) -> Option<String> {
     })
 }
 
-fn intervals(measured: &Measured, is_open: bool) -> Vec<Interval> {
-    let length = measured.series.length() as f64 / 1e9;
-    let list = measured.series.intervals().enumerate().map(|(at, interval)| Interval {
+fn intervals(samples: &Samples, is_open: bool) -> Vec<Interval> {
+    let length = samples.series.length() as f64 / 1e9;
+    let list = samples.series.intervals().enumerate().map(|(at, interval)| Interval {
         at_seconds: at as f64 * length,
         due_per_second: interval.due as f64 / length,
         acknowledged_per_second: interval.acknowledged as f64 / length,
@@ -382,7 +452,7 @@ fn intervals(measured: &Measured, is_open: bool) -> Vec<Interval> {
     list.collect()
 }
 
-fn stages(measured: &Measured) -> Vec<Stages> {
+fn stages(samples: &Samples) -> Vec<Stages> {
     let stage = |(name, times): (&str, &Latencies)| Stage {
         name: name.into(),
         mean_ns: times.mean(),
@@ -395,7 +465,7 @@ fn stages(measured: &Measured) -> Vec<Stages> {
         service_mean_ns: of.service.mean(),
         stages: of.each().map(stage).collect(),
     };
-    measured.stages.iter().map(of).collect()
+    samples.stages.iter().map(of).collect()
 }
 
 fn shards(measured: &Measured) -> Vec<Shard> {

@@ -3,55 +3,36 @@
 
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Args;
+use corelog_rig::interrupt::Interrupted;
 use corelog_rig::latency::show;
 use corelog_rig::report::{Table, thousands};
-use corelog_rig::run::{Machine, Measured, Progress};
-use corelog_rig::scenario::{Bounds, Scenario};
+use corelog_rig::run::Measured;
+use corelog_rig::scenario::Scenario;
 use corelog_rig::schedule::Plan;
 use serde::{Deserialize, Serialize};
 
+use super::gate::{Objective, Status};
 use super::outcome::Outcome;
+use super::scenario::LoadOptions;
 use super::target::{Session, Target};
-use super::{floors, folder, page, results_folder, scenario, stem};
+use super::{floors, folder, page, results_folder, stem};
 
-/// A bound of response times, such as `p99 < 2ms`.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Objective {
-    pub quantile: f64,
-    pub nanos: u64,
-}
+const TRIAL_SECONDS_DEFAULT: f64 = 5.0;
 
-impl Objective {
-    fn parse(text: &str) -> Result<Self, String> {
-        let parse = || {
-            let (percent, bound) = text.trim().strip_prefix('p')?.split_once('<')?;
-            let (number, unit) = bound.split_at(bound.find(char::is_alphabetic)?);
-            let unit = match unit {
-                "us" | "µs" => 1e3,
-                "ms" => 1e6,
-                "s" => 1e9,
-                _ => return None,
-            };
-            let percent: f64 = percent.trim().parse().ok().filter(|it| *it > 0.0 && *it < 100.0)?;
-            let number: f64 = number.trim().parse().ok().filter(|it| *it > 0.0)?;
-            Some(Self { quantile: percent / 100.0, nanos: (number * unit) as u64 })
-        };
-        parse().ok_or_else(|| format!("`{text}` is no objective: write it as \"p99 < 2ms\""))
-    }
-
-    fn show(&self) -> String {
-        format!("p{} < {}", (self.quantile * 1e5).round() / 1e3, show(self.nanos))
-    }
-}
-
-#[derive(Args, Debug)]
+#[derive(Args)]
+#[command(
+    mut_arg("rate", |rate| rate.hide(true)),
+    mut_arg("in_flight", |in_flight| in_flight.hide(true)),
+    mut_arg("duration", |duration| duration.help("Length of each trial with its warm-up (default: 5s)")),
+    mut_arg("warm_up", |warm_up| warm_up.help("First part of that time, which is in no figure (default: a fifth)"))
+)]
 pub struct Arguments {
-    /// TOML file, or name of a shipped scenario: everything but its schedule is used
-    scenario: String,
+    /// As for `run`. Its schedule and its faults are not used
+    scenario: Option<String>,
     /// Bound of response times, such as "p99 < 2ms"
-    #[arg(long, value_parser = Objective::parse)]
+    #[arg(long, value_name = "BOUND")]
     objective: Objective,
     /// Lowest rate, per second
     #[arg(long, default_value_t = 1_000.0)]
@@ -59,9 +40,6 @@ pub struct Arguments {
     /// Highest rate, per second
     #[arg(long, default_value_t = 2_000_000.0)]
     to: f64,
-    /// Length of each trial
-    #[arg(long, default_value_t = 5.0)]
-    seconds: f64,
     /// Precision of the result, percent
     #[arg(long, default_value_t = 5.0)]
     within_percent: f64,
@@ -73,6 +51,8 @@ pub struct Arguments {
     /// Folder for the result (default: bench-results/sweep-NAME)
     #[arg(long)]
     out: Option<PathBuf>,
+    #[command(flatten)]
+    load: LoadOptions,
 }
 
 /// One rate.
@@ -90,6 +70,8 @@ pub struct Trial {
     pub steal_percent: f64,
     /// How the machine disturbed the trial, if it did.
     pub disturbance: Option<String>,
+    /// Why the bench could not have sent more, if so.
+    pub bench_limit: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -102,22 +84,23 @@ struct Report<'a> {
     at_the_best: Option<&'a Outcome>,
 }
 
-/// Returns whether a rate meets the objective, and nothing was lost at any rate.
-pub fn run(arguments: &Arguments) -> Result<bool> {
-    let scenario = &scenario::read(&arguments.scenario)?;
-    let out = arguments.out.clone();
-    let out =
-        out.unwrap_or_else(|| results_folder(&format!("sweep-{}", stem(&arguments.scenario))));
+/// Passes if a rate meets the objective, and nothing was lost at any rate.
+pub fn run(arguments: &Arguments) -> Result<Status> {
+    let name = arguments.scenario.as_deref();
+    let scenario = &arguments.load.trial(name, arguments.from, TRIAL_SECONDS_DEFAULT)?;
+    let default_out = || results_folder(&format!("sweep-{}", stem(name.unwrap_or("run"))));
+    let out = arguments.out.clone().unwrap_or_else(default_out);
+
     let mut session = Session::start(&arguments.target, scenario)?;
     let floor = floors::measure(scenario, &session, arguments.floor_seconds)?;
-    println!("{}: the highest rate with {}", scenario.title, arguments.objective.show());
+    println!("{}: the highest rate with {}", scenario.title, arguments.objective);
     let mut trials = Vec::new();
     let mut best: Option<(Scenario, Measured)> = None;
     let mut is_clean = true;
     let mut attempt = |rate: f64| -> Result<bool> {
-        let scenario = at_rate(scenario, rate, arguments.seconds);
+        let scenario = at_rate(scenario, rate);
         let mut measure = || -> Result<_> {
-            let measured = session.measure(&scenario, Progress::Hidden)?;
+            let measured = session.measure(&scenario)?;
             is_clean &= measured.is_clean();
             Ok((judge(&scenario, &measured, rate, arguments.objective), measured))
         };
@@ -142,21 +125,28 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         Ok(meets)
     };
     let within = arguments.within_percent / 100.0;
-    let found = bisect(arguments.from, arguments.to, within, &mut attempt)?;
+    let searched = bisect(arguments.from, arguments.to, within, &mut attempt);
     trials.sort_by(|a, b| a.offered.total_cmp(&b.offered));
+
+    let is_interrupted = searched.as_ref().is_err_and(anyhow::Error::is::<Interrupted>);
+    let best_so_far = trials.iter().rfind(|trial| trial.meets).map(|trial| trial.offered);
+    let found = if is_interrupted && best_so_far.is_some() { best_so_far } else { searched? };
     let blame = blame(&trials, arguments.objective, &floor.same_load.curve);
     let outcome =
         best.map(|(scenario, measured)| Outcome::new(&session, &scenario, &measured, floor));
     let outcome = outcome.transpose()?;
     let report = Report {
-        objective: arguments.objective.show(),
+        objective: arguments.objective.to_string(),
         best_per_second: found,
         machine_to_blame: blame.as_deref(),
         trials: &trials,
         at_the_best: outcome.as_ref(),
     };
-    let conclusion =
+    let mut conclusion =
         blame.iter().fold(conclusion(arguments, found), |text, blame| text + "\n" + blame);
+    if is_interrupted {
+        conclusion += "\nThe search was interrupted, so higher rates may meet it too.";
+    }
     let mut table =
         Table::new("offered/s | acknowledged/s | p50 | p99 | objective's | meets it | machine");
     trials.iter().for_each(|trial| table.row(row(trial, arguments.objective)));
@@ -170,7 +160,11 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     if !is_clean {
         println!("FAILED: messages were lost, duplicated, reordered or changed in a trial.");
     }
-    Ok(found.is_some() && is_clean)
+    ensure!(!is_interrupted, Interrupted);
+    if found.is_none() && is_clean && blame.is_some() {
+        return Ok(Status::Unknown);
+    }
+    Ok(Status::passed_if(found.is_some() && is_clean))
 }
 
 /// Doubles the rate until it fails, then halves the interval until it is `within` this share. `None`: the lowest rate
@@ -195,16 +189,16 @@ fn bisect(
     Ok(Some(good))
 }
 
-fn at_rate(scenario: &Scenario, per_second: f64, seconds: f64) -> Scenario {
+fn at_rate(scenario: &Scenario, per_second: f64) -> Scenario {
     let schedule = match scenario.schedule {
         Plan::Poisson { .. } => Plan::Poisson { per_second },
         _ => Plan::Constant { per_second },
     };
-    Scenario { schedule, ..scenario.as_trial(seconds) }
+    Scenario { schedule, ..scenario.clone() }
 }
 
 fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Objective) -> Trial {
-    let totals = &measured.totals;
+    let totals = &measured.samples.totals;
     let acknowledged = measured.per_second(scenario);
     let reached = totals.response.at(objective.quantile);
     let fell_behind = totals.unsent > 0 || totals.failed > 0 || acknowledged < offered * 0.97;
@@ -217,28 +211,17 @@ fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Obje
         meets: reached <= objective.nanos && !fell_behind,
         fell_behind,
         steal_percent: measured.conditions.steal_percent,
-        disturbance: disturbance(&scenario.bounds, &measured.conditions),
+        disturbance: measured.conditions.disturbance(&scenario.bounds),
+        bench_limit: measured.conditions.bench_limit(),
     }
-}
-
-/// The first bound that the machine has exceeded.
-fn disturbance(bounds: &Bounds, machine: &Machine) -> Option<String> {
-    /// Above this use of the processors, late wake-ups come from the trial's own load.
-    const IDLE_PERCENT_MAX: f64 = 50.0;
-    if machine.steal_percent > bounds.steal_percent {
-        return Some(format!("steal {:.1} %", machine.steal_percent));
-    }
-    if let Some(percent) = machine.others_percent.filter(|it| *it > bounds.others_percent) {
-        return Some(format!("other programs {percent:.0} %"));
-    }
-    let is_late = machine.jitter_p99_ns > bounds.jitter_us * 1_000;
-    (is_late && machine.busy_percent < IDLE_PERCENT_MAX)
-        .then(|| format!("wake-ups {} late", show(machine.jitter_p99_ns)))
 }
 
 /// Says so if the machine has made the lowest failing rate fail. `trials`: by rate. `floor`: quantiles of the bare loop.
 fn blame(trials: &[Trial], objective: Objective, floor: &[(f64, u64)]) -> Option<String> {
     let limit = trials.iter().find(|trial| !trial.meets)?;
+    if limit.bench_limit.is_some() {
+        return limit.bench_limit.clone();
+    }
     if let Some(disturbance) = &limit.disturbance {
         return Some(format!(
             "The machine may be to blame: it disturbed both trials at {} per second \
@@ -274,7 +257,7 @@ fn row(trial: &Trial, objective: Objective) -> [String; 7] {
 }
 
 fn conclusion(arguments: &Arguments, found: Option<f64>) -> String {
-    let objective = arguments.objective.show();
+    let objective = arguments.objective;
     match found {
         Some(rate) if rate >= arguments.to => format!(
             "{objective} is met at {} per second, the highest rate of the sweep: raise --to.",
@@ -310,26 +293,17 @@ fn render(title: &str, conclusion: &str, report: &Report<'_>, table: &Table) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use corelog_rig::run::Machine;
+    use corelog_rig::scenario::Bounds;
 
-    #[test]
-    fn an_objective_is_parsed_and_shown() {
-        let objective = Objective::parse("p99 < 2ms").unwrap();
-        assert_eq!(objective, Objective { quantile: 0.99, nanos: 2_000_000 });
-        assert_eq!(Objective::parse("p99.9<250 µs").unwrap().show(), "p99.9 < 250 µs");
-        for wrong in ["p99", "99 < 2ms", "p99 < 2", "p100 < 1s", "p50 < 3 hours"] {
-            assert!(Objective::parse(wrong).unwrap_err().contains("p99 < 2ms"), "{wrong}");
-        }
-    }
+    use super::*;
 
     #[test]
     fn machine_is_blamed_for_a_disturbed_limit_or_a_floor_above_the_objective() {
         let trial = |meets, steal_percent| Trial {
             meets,
-            disturbance: disturbance(
-                &Bounds::default(),
-                &Machine { steal_percent, ..Machine::default() },
-            ),
+            disturbance: Machine { steal_percent, ..Machine::default() }
+                .disturbance(&Bounds::default()),
             ..Trial::default()
         };
         let blame = |trials: &[Trial], bare| {

@@ -2,19 +2,21 @@
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{ArgGroup, Args};
 use corelog::Profile;
 use corelog_broker::IoBackend;
 use corelog_broker::config::Config;
+use corelog_protocol::batch::Compression;
 use corelog_protocol::checksum::crc32c;
 use corelog_rig::brokers::network::Network;
 use corelog_rig::brokers::{Brokers, Program, all_cores, io};
 use corelog_rig::drivers::Driver;
 use corelog_rig::drivers::corelog::Corelog;
 use corelog_rig::interrupt::Interrupt;
-use corelog_rig::run::{Measured, Processes, Progress};
+use corelog_rig::run::{Attempt, Measured, Processes, Progress};
 use corelog_rig::scenario::{FaultKind, Scenario};
 use corelog_rig::{os, run};
 use serde::{Deserialize, Serialize};
@@ -218,8 +220,20 @@ impl Session {
 
         let interrupt = Interrupt::catch()?;
         let folder = place::temporary_folder(target.dir.as_deref())?;
-        if matches!(target.driver, Kind::Nats | Kind::Redis) && target.broker.is_empty() {
-            bail!("--driver needs a broker that runs already: --broker HOST:PORT");
+        if matches!(target.driver, Kind::Nats | Kind::Redis) {
+            let driver = target.driver.name();
+            let messages = &scenario.messages;
+            ensure!(
+                !target.broker.is_empty(),
+                "--driver needs a broker that runs already: --broker HOST:PORT"
+            );
+            ensure!(
+                messages.compression == Compression::None,
+                "the driver {driver} has no `compression`"
+            );
+            if let Some((name, _)) = messages.client_settings().next() {
+                bail!("client setting `{name}`: the driver {driver} takes no settings");
+            }
         }
         let (brokers, addresses, profile, mut label) = if target.is_running() {
             let profile = match &target.profile {
@@ -273,10 +287,22 @@ impl Session {
         })
     }
 
+    /// Takes one of several measurements. It shows no progress, and Ctrl-C is an error.
+    pub fn measure(&mut self, scenario: &Scenario) -> Result<Measured> {
+        let measured = self.measure_until_interrupted(scenario, Progress::Hidden, None);
+        self.interrupt.check()?;
+        measured
+    }
+
     /// Measures on new topics. Brokers that were already running lose these topics again, however the run ends.
-    pub fn measure(&mut self, scenario: &Scenario, progress: Progress) -> Result<Measured> {
+    pub fn measure_until_interrupted(
+        &mut self,
+        scenario: &Scenario,
+        progress: Progress,
+        start: Option<SystemTime>,
+    ) -> Result<Measured> {
         let driver = self.next_driver(scenario)?;
-        let measured = self.run(scenario, &*driver, progress);
+        let measured = self.run(scenario, &*driver, progress, start);
 
         let prefix = run::topic_prefix(self.seed);
         if self.keeps_topics {
@@ -293,8 +319,9 @@ impl Session {
     /// Measures without showing progress, and deletes the topics afterwards, also on brokers that the bench has started.
     pub fn measure_and_delete(&mut self, scenario: &Scenario) -> Result<Measured> {
         let driver = self.next_driver(scenario)?;
-        let measured = self.run(scenario, &*driver, Progress::Hidden);
+        let measured = self.run(scenario, &*driver, Progress::Hidden, None);
         let deleted = driver.delete_topics();
+        self.interrupt.check()?;
         measured.and_then(|measured| deleted.map(|()| measured))
     }
 
@@ -311,12 +338,14 @@ impl Session {
         scenario: &Scenario,
         driver: &dyn Driver,
         progress: Progress,
+        start: Option<SystemTime>,
     ) -> Result<Measured> {
         let processes = match &mut self.brokers {
             Some(brokers) => Processes::Started(brokers),
             None => Processes::Given(&self.given_pids),
         };
-        run::measure(scenario, driver, processes, self.seed, progress, &self.interrupt)
+        let attempt = Attempt { seed: self.seed, progress, interrupt: &self.interrupt, start };
+        run::measure(scenario, driver, processes, attempt)
     }
 
     pub fn folder(&self) -> &Path {

@@ -20,6 +20,8 @@ pub const CLOSED: &str = "Closed loop: each answer triggers the next message, so
 pub const PERHAPS_CACHED: &str =
     "Reads from the disk are unknown, so the backlog may have come from memory.";
 
+pub const OUTSIDE: &str = "Outside is the client, the network, and the wait until a busy or frozen broker reads its socket.";
+
 pub fn render(outcome: &Outcome) -> String {
     let kind = if outcome.is_open_loop { "open loop" } else { "CLOSED LOOP" };
     let mut text = format!("{}\n\n{} ({kind})\n", outcome.first_line, outcome.scenario.title);
@@ -28,8 +30,8 @@ pub fn render(outcome: &Outcome) -> String {
     text += &format!("{}\n\n{}\n{}\n", outcome.host.describe(), times(outcome), rates(outcome));
     pauses(outcome)
         .iter()
-        .chain(&unsent(outcome))
-        .chain(&unmeasured(outcome))
+        .chain(&warnings(outcome))
+        .chain(&outcome.notes)
         .for_each(|sentence| text += &format!("{sentence}\n"));
     if !outcome.is_open_loop {
         text += &format!("\n{CLOSED}\n");
@@ -43,10 +45,11 @@ pub fn render(outcome: &Outcome) -> String {
     let slowest = outcome.stages.iter().max_by_key(|core| core.service_mean_ns as u64);
     if let Some(sentence) = slowest.and_then(longest_stage) {
         let choice = if outcome.stages.len() > 1 { "The slowest is " } else { "" };
-        text += &format!("\n{}{choice}{sentence}\n", stages(&outcome.stages));
+        text += &format!("\n{}{OUTSIDE}\n{choice}{sentence}\n", stages(&outcome.stages));
     }
     readers(outcome).iter().for_each(|sentence| text += &format!("\n{sentence}"));
-    text + &format!("\n{}\n", verification(outcome))
+    text += &format!("\n{}\n", verification(outcome));
+    outcome.checks.iter().fold(text, |text, check| text + &check.sentence + "\n")
 }
 
 /// The distributions of all times that the run has.
@@ -117,12 +120,20 @@ pub fn pauses(outcome: &Outcome) -> Vec<String> {
     outcome.scenario.faults.iter().filter_map(sentence).collect()
 }
 
-/// A warning, if the broker did not keep up.
-pub fn unsent(outcome: &Outcome) -> Option<String> {
+/// The reasons not to take the figures at their face value.
+pub fn warnings(outcome: &Outcome) -> Vec<String> {
+    [outcome.conditions.bench_limit(), unsent(outcome), unmeasured(outcome)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn unsent(outcome: &Outcome) -> Option<String> {
     let (unsent, due) = (outcome.figures.unsent as f64, outcome.figures.due as f64);
+    let slowest = if outcome.conditions.bench_limit().is_some() { "bench" } else { "broker" };
     (unsent > 0.0).then(|| {
         format!(
-            "The broker did not keep up: {} of {} messages that were due were never sent. Their waiting time counts.",
+            "The {slowest} did not keep up: {} of {} messages that were due were never sent. Their waiting time counts.",
             thousands(unsent),
             thousands(due)
         )

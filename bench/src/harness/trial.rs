@@ -3,7 +3,6 @@
 use anyhow::{Context, Result};
 use clap::Args;
 use corelog_rig::os;
-use corelog_rig::run::Progress;
 
 use super::outcome::is_disturbed;
 use super::scenario;
@@ -21,8 +20,8 @@ pub struct Arguments {
     seconds: f64,
 }
 
-/// Prints one line per scenario. Returns whether every message was verified.
-pub fn run(arguments: &Arguments) -> Result<bool> {
+/// Prints one line per scenario.
+pub fn run(arguments: &Arguments) -> Result<()> {
     let mut scenarios = Vec::new();
     for name in &arguments.scenarios {
         let scenario = scenario::read(name)?.as_trial(arguments.seconds);
@@ -33,7 +32,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let mut is_clean = true;
     for scenario in &scenarios {
         let cpu_before = os::cpu_seconds();
-        let measured = session.measure(scenario, Progress::Hidden)?;
+        let measured = session.measure(scenario)?;
         let load_cpu_seconds = os::cpu_seconds() - cpu_before;
         // Records, commits and processor times include the warm-up.
         let records: u64 = measured.shards.iter().map(|shard| shard.records).sum();
@@ -41,9 +40,9 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         let figures = serde_json::json!({
             "io_backend": session.io_backend.map(|backend| backend.name()),
             "per_second": measured.per_second(scenario),
-            "response_p50_ns": measured.totals.response.at(0.5),
-            "response_p99_ns": measured.totals.response.at(0.99),
-            "service_p50_ns": measured.totals.service.at(0.5),
+            "response_p50_ns": measured.samples.totals.response.at(0.5),
+            "response_p99_ns": measured.samples.totals.response.at(0.99),
+            "service_p50_ns": measured.samples.totals.service.at(0.5),
             "records": records,
             "commits": commits,
             "seconds": measured.seconds,
@@ -54,5 +53,6 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         println!("{figures}");
         is_clean &= measured.is_clean();
     }
-    Ok(is_clean)
+    anyhow::ensure!(is_clean, "records were lost, duplicated, reordered or changed");
+    Ok(())
 }

@@ -90,8 +90,8 @@ fn a_running_broker_is_measured_and_keeps_running() {
 
     let command = run(&[&scenario, "--broker", &address, "--freeze-at", "1"], &out);
     fails(command, "`faults` need brokers that");
-    // The result does not contain the address, so `verify` needs it.
-    let command = bench(&["verify", out.to_str().unwrap()]);
+    // The result does not contain the address, so `compare` needs it.
+    let command = bench(&["compare", out.to_str().unwrap()]);
     fails(command, "name them with --broker HOST:PORT");
 }
 

@@ -2,6 +2,7 @@
 //! since one needs chromium and the other a quiet machine.
 
 mod brokers;
+mod compare;
 mod demo;
 mod freeze;
 mod front_page;
@@ -9,10 +10,10 @@ mod idle_topics;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod machine;
+mod merge;
 mod neighbours;
 mod one_line;
 mod report;
 mod stages;
 #[path = "../support/mod.rs"]
 mod support;
-mod verify;

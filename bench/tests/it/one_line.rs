@@ -8,11 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::brokers::config;
 use crate::machine;
-use crate::support::{bench, fails, measuring, result, succeeds};
-
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
-}
+use crate::support::{bench, exits, fails, measuring, result, succeeds, words};
 
 fn printed(line: &str) -> String {
     succeeds(bench(&words(line)).arg("--print-scenario"))
@@ -104,13 +100,13 @@ fn run_with_profile(driver: &str) {
 }
 
 #[test]
-fn interrupted_native_run_deletes_its_topics() {
+fn interrupted_native_run_is_reported_and_deletes_its_topics() {
     interrupt_run("corelog", |broker| broker.address().to_string());
 }
 
 #[cfg(feature = "kafka")]
 #[test]
-fn interrupted_kafka_run_deletes_its_topics() {
+fn interrupted_kafka_run_is_reported_and_deletes_its_topics() {
     interrupt_run("kafka", |broker| broker.kafka_addresses()[0].to_string());
 }
 
@@ -119,8 +115,10 @@ fn interrupt_run(driver: &str, address: fn(&Broker) -> String) {
     let broker = Broker::start(config(folder.path())).unwrap();
     let client = Client::builder().address(broker.address()).connect().unwrap();
     let admin = client.admin();
-    let line =
-        format!("run --rate 100 --duration 5m --driver {driver} --broker {}", address(&broker));
+    let line = format!(
+        "run --rate 100 --duration 5m --warm-up 0s --driver {driver} --broker {}",
+        address(&broker)
+    );
     let mut run = measuring(&words(&line), &folder.path().join("out")).spawn().unwrap();
 
     let has_load = |topic: &String| {
@@ -134,4 +132,53 @@ fn interrupt_run(driver: &str, address: fn(&Broker) -> String) {
     kill_process(Pid::from_child(&run), Signal::INT).unwrap();
     assert_eq!(run.wait().unwrap().code(), Some(130));
     assert_eq!(bench_topics(&admin), [""; 0]);
+
+    let result = result(&folder.path().join("out"));
+    assert!(result["figures"]["response"]["count"].as_u64() > Some(10));
+    assert_eq!(result["verdict"]["is_clean"], true);
+    assert!(result["notes"][0].as_str().unwrap().starts_with("Interrupted after"));
+}
+
+#[test]
+fn objective_decides_the_exit_code() {
+    let Some((_machine, folder)) = machine::shared() else { return };
+    let scenario = folder.path().join("never-disturbed.toml");
+    let text = "title = ''\nseconds = 0.5\nschedule = { kind = 'constant', per_second = 100 }\n";
+    std::fs::write(&scenario, [text, crate::support::NO_BOUNDS].concat()).unwrap();
+
+    for (objective, code) in [("p50<100s", 0), ("p50<1us", 1), ("p99.9<100s", 3)] {
+        exits(code, measuring(&["run", "--objective", objective], folder.path()).arg(&scenario));
+    }
+    exits(2, &mut bench(&words("run --in-flight 5 --objective p99<1s")));
+}
+
+#[test]
+fn threads_send_a_compressed_payload_to_slow_consumers_and_all_of_it_is_verified() {
+    let Some((_machine, folder)) = machine::shared() else { return };
+    let payload = folder.path().join("orders.txt");
+    std::fs::write(&payload, format!("{:999}\n", "three apples").repeat(7)).unwrap();
+
+    let line = "run --rate 200 --duration 1s --threads 3 --producers 5 --partitions 7 --keys 50 --consumers 2 \
+                --consumer-work 1s --compression zstd --client window_batches=1 --payload";
+    succeeds(&mut measuring(&words(&format!("{line} {}", payload.display())), folder.path()));
+
+    let result = result(folder.path());
+    assert_eq!(result["verdict"]["read"], 200);
+    assert_eq!(result["fan_out"][0]["bytes"], 200_000);
+    let rate = |name: &str| result["shards"][0][name].as_f64().unwrap();
+    assert!(rate("megabytes_per_second") * 1e6 / rate("records_per_second") < 500.0);
+
+    fails(
+        measuring(&words("run --client batch.size=1"), folder.path()),
+        "client setting `batch.size`",
+    );
+}
+
+#[test]
+fn sweep_takes_the_options_of_run() {
+    let Some((_machine, folder)) = machine::shared() else { return };
+    let line = "sweep --objective p50<100s --from 50 --to 50 --size 300 --duration 500ms";
+    let output = measuring(&words(line), folder.path()).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("of 300 bytes"), "{output:?}");
+    assert!(folder.path().join("sweep.json").exists());
 }

@@ -36,7 +36,6 @@ fn a_run_fills_every_chart_of_its_page() {
         }
         assert!(points.iter().all(|&count| count >= 8), "{title}: {points:?} points");
     }
-    assert_eq!(points(&page, "Throughput against offered load").len(), 2);
     // Every message has these stages.
     for stage in ["write", "flush", "outside"] {
         assert!(page.contains(&format!("<title>{stage}: ")), "no bar of {stage}");

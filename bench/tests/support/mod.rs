@@ -9,10 +9,27 @@ use serde_json::Value;
 
 pub const BENCH: &str = env!("CARGO_BIN_EXE_corelog-bench");
 
+/// The end of a scenario that no machine disturbs.
+pub const NO_BOUNDS: &str =
+    "[bounds]\nsteal_percent = 1e6\nothers_percent = 1e6\njitter_us = 1_000_000_000\n";
+
 pub fn bench(arguments: &[&str]) -> Command {
     let mut command = Command::new(BENCH);
     command.args(arguments);
     command
+}
+
+pub fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+/// Runs a command that must end with this exit code, and returns its output.
+pub fn exits(code: i32, command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let printed = String::from_utf8(output.stdout).unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{command:?}: {printed}\n{errors}");
+    printed
 }
 
 /// A command that measures the floor briefly, and writes its result into `out`.
@@ -22,11 +39,7 @@ pub fn measuring(arguments: &[&str], out: &Path) -> Command {
 
 /// Runs a command that must succeed, and returns its output.
 pub fn succeeds(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    let printed = String::from_utf8(output.stdout).unwrap();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {printed}\n{errors}");
-    printed
+    exits(0, command)
 }
 
 /// Runs a command that must fail with this message.

@@ -107,12 +107,12 @@ impl Bench {
         let mut child = child.map_err(Error::file("run", &self.program))?;
         let (mut input, output) =
             child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
-        let mut reason = "its message is above.".to_owned();
+        let mut lost_records = None;
         let outcome =
             BufReader::new(output).lines().map_while(|line| line.ok()).try_for_each(|line| {
                 self.check_signal()?;
                 if line.starts_with("FAILED") {
-                    reason.clone_from(&line);
+                    lost_records = Some(line.clone());
                 }
                 on_line(&line, &mut input)
             });
@@ -122,7 +122,13 @@ impl Bench {
         }
         let status = child.wait().map_err(Error::file("wait for", &self.program))?;
         self.check_signal().and(outcome)?;
-        if status.success() { Ok(()) } else { Err(self.failure(format!("{status}; {reason}"))) }
+
+        match (status.code(), lost_records) {
+            (_, Some(line)) => Err(self.failure(line)),
+            // The codes 1 and 3 are verdicts of a comparison.
+            (Some(0 | 1 | 3), None) => Ok(()),
+            _ => Err(self.failure(format!("{status}; its message is above."))),
+        }
     }
 
     /// Measures each load `rounds` times in turns. Returns the trials of each load.

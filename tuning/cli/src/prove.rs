@@ -1,5 +1,5 @@
-//! `prove`: compares two layouts. `corelog-bench compare` measures them in turns and computes the intervals; this
-//! module switches the host between the turns, and draws the conclusion.
+//! `prove`: compares two layouts. `corelog-bench compare` measures them in turns and gives the verdicts; this
+//! module switches the host between the turns, and names the better layout.
 
 use std::path::{Path, PathBuf};
 
@@ -33,9 +33,9 @@ pub struct Arguments {
     /// Length of each measurement
     #[arg(long, default_value_t = 0.5, value_parser = text::number_within(0.1, 3600.0))]
     seconds: f64,
-    /// Smaller differences do not count
-    #[arg(long, value_name = "PERCENT", default_value_t = 5.0, value_parser = text::number_within(2.0, 100.0))]
-    threshold: f64,
+    /// Smaller differences do not count [default: 5, and 25 for p99]
+    #[arg(long, value_name = "PERCENT", value_parser = text::number_within(2.0, 100.0))]
+    threshold: Option<f64>,
     /// Apply each layout's host settings during its turns, and revert them at the end. Needs root
     #[arg(long)]
     with_host: bool,
@@ -59,8 +59,6 @@ pub struct Arguments {
 struct Comparison {
     /// A sentence about disturbances by the machine.
     quiet: String,
-    /// Whether the machine disturbed too many measurements for a verdict.
-    is_disturbed: bool,
     /// Names of A's backend and of B's.
     io_backends: [String; 2],
     lines: Vec<Line>,
@@ -72,9 +70,11 @@ struct Line {
     a: String,
     b: String,
     ratio: Ratio,
+    #[serde(alias = "verdict")]
+    better: Better,
 }
 
-/// B divided by A, with its 99 % interval.
+/// B divided by A, with its 95 % interval.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Ratio {
     low: f64,
@@ -82,13 +82,16 @@ struct Ratio {
     high: f64,
 }
 
-#[derive(Clone, Copy, PartialEq, Serialize)]
+/// The better side, by the bench's verdict on B.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Better {
+    #[serde(rename(deserialize = "worse"))]
     A,
+    #[serde(rename(deserialize = "better"))]
     B,
+    #[serde(rename(deserialize = "same"))]
     Neither,
-    /// The machine disturbed too many measurements.
     Unknown,
 }
 
@@ -149,6 +152,7 @@ fn compare(
         .args(["own", "own", "--step", "--scenario", &arguments.scenario, "--layouts"])
         .args(layouts);
     command.args(["--rounds", &arguments.rounds.to_string(), "--out"]).arg(&out);
+    command.args(arguments.threshold.map(|percent| format!("--threshold={percent}")));
     // The first pair is a warm-up.
     let progress = text::progress(2 * (arguments.rounds + 1));
     bench.run(&mut command, |line, input| {
@@ -162,26 +166,6 @@ fn compare(
     let path = out.join("compare.json");
     let json = files::read(&path).map_err(Error::file("read", &path))?;
     serde_json::from_str(&json).map_err(|error| Error::content(&path, error))
-}
-
-impl Comparison {
-    /// The sides run at different times, so a disturbance may have hit only one of them.
-    fn better(&self, line: &Line, threshold_percent: f64) -> Better {
-        if self.is_disturbed { Better::Unknown } else { line.better(threshold_percent) }
-    }
-}
-
-impl Line {
-    /// A side is better if the difference reaches the threshold, and the whole interval lies beyond half of it.
-    fn better(&self, threshold_percent: f64) -> Better {
-        let share = threshold_percent / 100.0;
-        let is_above = |ratio: Ratio| ratio.middle > 1.0 + share && ratio.low > 1.0 + share / 2.0;
-        match (is_above(self.ratio), is_above(self.ratio.inverse()), self.figure == "throughput") {
-            (false, false, _) => Better::Neither,
-            (true, _, true) | (_, true, false) => Better::B,
-            _ => Better::A,
-        }
-    }
 }
 
 impl Ratio {
@@ -198,19 +182,21 @@ impl Ratio {
 
 fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
     let (a, b) = (arguments.a.display(), arguments.b.display());
-    let better = comparison.better(deciding, arguments.threshold);
+    let better = deciding.better;
     let figure = &deciding.figure;
     let (change, interval) =
         if better == Better::A { deciding.ratio.inverse() } else { deciding.ratio }.show();
     let conclusion = match better {
         Better::Neither => format!(
-            "No difference in {figure} was found. With 99 % confidence B is within {interval} of \
+            "No difference in {figure} was found. With 95 % confidence B is within {interval} of \
              A; more --rounds narrow that."
         ),
-        Better::Unknown => "No verdict: run it again when the machine is quiet.".to_owned(),
+        Better::Unknown => {
+            "No verdict: run it again on a quiet machine, or with more --rounds.".to_owned()
+        }
         Better::A | Better::B => {
             let name = if better == Better::A { &a } else { &b };
-            format!("{name} is better: {figure} {change} ({interval} with 99 % confidence).")
+            format!("{name} is better: {figure} {change} ({interval} with 95 % confidence).")
         }
     };
     let Comparison { quiet, io_backends, lines, .. } = comparison;
@@ -225,7 +211,7 @@ fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
         return text::say(&json.to_string());
     }
     let row = |line: &Line| {
-        let better = match comparison.better(line, arguments.threshold) {
+        let better = match line.better {
             Better::A => "A",
             Better::B => "B",
             Better::Neither => "neither",
@@ -235,7 +221,7 @@ fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
         vec![line.figure.clone(), line.a.clone(), line.b.clone(), change, interval, better.into()]
     };
     let table =
-        text::table(&["", "A", "B", "B to A", "99 % interval", "better"], lines.iter().map(row));
+        text::table(&["", "A", "B", "B to A", "95 % interval", "better"], lines.iter().map(row));
     let [a_io, b_io] = io_backends;
     let Arguments { scenario, rounds, seconds, .. } = arguments;
     text::say(&format!(

@@ -15,7 +15,7 @@ use corelog::{
 
 use super::{
     About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
-    ShardWork, TopicPlan, id_of, tag_of,
+    ShardWork, TopicPlan, id_of, settings, tag_of,
 };
 use crate::history::Partition;
 use crate::mailbox::Mailbox;
@@ -58,6 +58,9 @@ impl Corelog {
         profile: &Profile,
         messages: &Messages,
     ) -> Result<Self> {
+        // A wrong setting is refused before the run creates anything.
+        settings::apply(messages, &mut corelog::engine::Config::new(Vec::new()))?;
+
         let client = builder(addresses, profile).connect()?;
         let begin = Instant::now();
         let cluster = loop {
@@ -122,19 +125,28 @@ impl Corelog {
 
     /// Another reader of the run's topics.
     pub fn last_reader(&self) -> Result<Box<dyn Reader>> {
-        self.reader(&self.topics()?.plan)
+        let plan = &self.topics()?.plan;
+        self.reader(plan, &Vec::from_iter(plan.partitions()))
+    }
+
+    /// A builder with the scenario's settings, and the config of its consumers.
+    fn configured(&self) -> Result<(corelog::Builder, ConsumerConfig)> {
+        let mut consumer = Ok(ConsumerConfig::default());
+        let builder = builder(&self.addresses, &self.profile)
+            .configure(|config| consumer = settings::apply(&self.messages, config));
+        Ok((builder, consumer?))
     }
 
     /// A client for a producer, which has found the topics.
     fn sender(&self, names: &[String]) -> Result<Client> {
-        let linger = Duration::from_micros(self.messages.linger_us);
-        let client = builder(&self.addresses, &self.profile).linger(linger).connect_lazy()?;
+        let (builder, _) = self.configured()?;
+        let client = builder.connect_lazy()?;
         let mut finder = client.consumer_with(ConsumerConfig::default());
         for name in names {
             finder.assign(name, 0, Position::Offset(Offset(0)));
             finder.pause(name, 0);
         }
-        wait_until_found(&finder, names)?;
+        wait_until_found(&finder, names.iter().map(|name| (name, 0)))?;
         drop(finder);
         Ok(client)
     }
@@ -220,26 +232,32 @@ impl Driver for Corelog {
         Ok(Box::new(Sender { producer, topics, _client: client }))
     }
 
-    fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>> {
+    fn reader(&self, _: &TopicPlan, partitions: &[Partition]) -> Result<Box<dyn Reader>> {
         let topics = self.topics()?;
-        let client = builder(&self.addresses, &self.profile).connect_lazy()?;
-        let mut consumer = client.consumer_with(ConsumerConfig::default());
-        for name in &topics.names {
-            for partition in 0..plan.partitions {
-                consumer.assign(name, partition, Position::Offset(Offset(0)));
-            }
+        let (builder, config) = self.configured()?;
+        let client = builder.connect_lazy()?;
+        let mut consumer = client.consumer_with(config);
+
+        let named =
+            partitions.iter().map(|&(topic, partition)| (&topics.names[topic as usize], partition));
+        for (name, partition) in named.clone() {
+            consumer.assign(name, partition, Position::Offset(Offset(0)));
         }
-        wait_until_found(&consumer, &topics.names)?;
+        wait_until_found(&consumer, named)?;
+
         let numbers = topics.names.iter().cloned().zip(0..).collect();
         Ok(Box::new(Receiver { consumer, numbers, next: BTreeMap::new(), _client: client }))
     }
 
-    fn shared_reader(&self, _: &TopicPlan, shared: &SharedReading) -> Result<Box<dyn Reader>> {
+    fn shared_reader(&self, plan: &TopicPlan, shared: &SharedReading) -> Result<Box<dyn Reader>> {
         let names = &self.topics()?.names;
-        let client = builder(&self.addresses, &self.profile).connect()?;
+        let (builder, consumer) = self.configured()?;
+        let client = builder.connect()?;
         Ok(match shared {
             SharedReading::Group { group, .. } => {
-                let member = client.join(GroupConfig::new(group, names))?;
+                let mut config = GroupConfig::new(&format!("{}-{group}", plan.prefix), names);
+                config.consumer = consumer;
+                let member = client.join(config)?;
                 let numbers = names.iter().cloned().zip(0..).collect();
                 Box::new(Member { member, numbers, _client: client })
             }
@@ -295,12 +313,15 @@ fn core_of(leader: Leader) -> u32 {
     broker.saturating_mul(CORES_PER_BROKER).saturating_add(u32::from(leader.shard.0))
 }
 
-/// Waits until the consumer's client knows the leaders of the topics' first partitions. A client that asked for ten
+/// Waits until the consumer's client knows the leaders of these partitions. A client that asked for ten
 /// thousand topics under load would be late from the start, and keep the broker busy with answers.
-fn wait_until_found(consumer: &Consumer, names: &[String]) -> Result<()> {
+fn wait_until_found<'a>(
+    consumer: &Consumer,
+    partitions: impl Iterator<Item = (&'a String, u32)>,
+) -> Result<()> {
     let begin = Instant::now();
-    for name in names {
-        while consumer.position(name, 0).is_none() {
+    for (name, partition) in partitions {
+        while consumer.position(name, partition).is_none() {
             ensure!(begin.elapsed() <= FINDING_TIME_MAX, "a client does not find the topic {name}");
             std::thread::sleep(Duration::from_micros(500));
         }

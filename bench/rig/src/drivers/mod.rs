@@ -4,6 +4,7 @@
 //! The harness decides when a message is sent. The driver stamps an answer when it arrives ([`Deliveries::push`]).
 
 pub mod corelog;
+mod settings;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -35,8 +36,8 @@ pub trait Driver: Send + Sync {
     /// A new client. The outcomes of its messages go to `deliveries`.
     fn producer(&self, plan: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>>;
 
-    /// A new client that reads all topics from the beginning.
-    fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>>;
+    /// A new client that reads these partitions from the beginning.
+    fn reader(&self, plan: &TopicPlan, partitions: &[Partition]) -> Result<Box<dyn Reader>>;
 
     /// A new client that gets a share of the messages: at least once each, and in any order.
     fn shared_reader(&self, _: &TopicPlan, _: &SharedReading) -> Result<Box<dyn Reader>> {
@@ -212,7 +213,7 @@ impl Deliveries {
         }
     }
 
-    /// Moves everything that has arrived into `taken`, which is empty.
+    /// Moves everything that has arrived to the end of `taken`.
     pub fn take(&self, taken: &mut Vec<Delivery>) {
         self.mailbox.take(taken);
     }

@@ -4,6 +4,7 @@
 //! ```text
 //! value:  seed u64 │ stream u32 │ length u32 │ sequence u64 │ pseudorandom bytes, drawn from all of these
 //! ```
+//! With a payload, a piece of it takes the place of the pseudorandom bytes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -41,11 +42,32 @@ pub struct Content {
     pub seed: u64,
     /// Distinct keys of each stream; 0: its records have none.
     keys: Arc<[u64]>,
+    /// Empty without a payload.
+    payload: Arc<[u8]>,
 }
 
 impl Content {
     pub fn new(seed: u64, keys: impl IntoIterator<Item = u64>) -> Self {
-        Self { seed, keys: keys.into_iter().collect() }
+        Self { seed, keys: keys.into_iter().collect(), payload: Arc::default() }
+    }
+
+    #[must_use]
+    pub fn with_payload(self, payload: Arc<[u8]>) -> Self {
+        Self { payload, ..self }
+    }
+
+    /// The bytes behind the head of a value of this length. A stream goes round the payload, value by value.
+    fn payload_pieces(&self, id: RecordId, bytes: usize) -> impl Iterator<Item = &[u8]> {
+        let len = self.payload.len() as u64;
+        let number = id.sequence.wrapping_add(mix(id.stream.into())) % len;
+        let mut start = ((number * bytes as u64 + HEAD_BYTES as u64) % len) as usize;
+        let mut missing = bytes - HEAD_BYTES;
+        std::iter::from_fn(move || {
+            let rest = &self.payload[std::mem::take(&mut start)..];
+            let piece = &rest[..missing.min(rest.len())];
+            missing -= piece.len();
+            (!piece.is_empty()).then_some(piece)
+        })
     }
 
     /// Writes a record's value, of at least [`HEAD_BYTES`], and returns its key.
@@ -57,10 +79,16 @@ impl Content {
         head[8..12].copy_from_slice(&id.stream.to_le_bytes());
         head[12..16].copy_from_slice(&(bytes as u32).to_le_bytes());
         head[16..].copy_from_slice(&id.sequence.to_le_bytes());
-        let mut filler = filler(self.seed, id);
-        let (words, rest) = body.as_chunks_mut();
-        words.iter_mut().for_each(|word| *word = filler());
-        rest.copy_from_slice(&filler()[..rest.len()]);
+
+        if self.payload.is_empty() {
+            let mut filler = filler(self.seed, id);
+            let (words, rest) = body.as_chunks_mut();
+            words.iter_mut().for_each(|word| *word = filler());
+            rest.copy_from_slice(&filler()[..rest.len()]);
+        } else {
+            value.truncate(HEAD_BYTES);
+            self.payload_pieces(id, bytes).for_each(|piece| value.extend_from_slice(piece));
+        }
         self.key(id)
     }
 
@@ -73,10 +101,15 @@ impl Content {
         if word(0) != self.seed || (word(8) >> 32) as usize != value.len() {
             return None;
         }
-        let mut filler = filler(self.seed, id);
-        let (words, rest) = body.as_chunks();
-        let is_intact =
-            words.iter().all(|word| *word == filler()) && *rest == filler()[..rest.len()];
+
+        let is_intact = if self.payload.is_empty() {
+            let mut filler = filler(self.seed, id);
+            let (words, rest) = body.as_chunks();
+            words.iter().all(|word| *word == filler()) && *rest == filler()[..rest.len()]
+        } else {
+            let mut pieces = self.payload_pieces(id, value.len());
+            pieces.try_fold(body, |rest, piece| rest.strip_prefix(piece)).is_some()
+        };
         (is_intact && self.key(id).as_ref().map(|key| &key[..]) == key).then_some(id)
     }
 
@@ -133,6 +166,18 @@ mod tests {
         for len in 0..value.len() {
             assert_eq!(content.identify(None, Some(&value[..len])), None, "cut to {len}");
         }
+    }
+
+    #[test]
+    fn values_go_round_their_payload_and_a_changed_byte_is_detected() {
+        let content = Content::new(9, [0; 4]).with_payload(Arc::from(*b"0123456789"));
+        let mut value = Vec::new();
+        content.write(ID, 40, &mut value);
+        assert_eq!(&value[HEAD_BYTES..], b"4567890123456789");
+        assert_eq!(content.identify(None, Some(&value)), Some(ID));
+
+        value[39] ^= 1;
+        assert_eq!(content.identify(None, Some(&value)), None);
     }
 
     #[test]

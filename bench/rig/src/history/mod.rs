@@ -187,6 +187,11 @@ impl History {
         self
     }
 
+    #[must_use]
+    pub fn with_payload(self, payload: std::sync::Arc<[u8]>) -> Self {
+        Self { content: self.content.with_payload(payload), ..self }
+    }
+
     /// `is_promise`: whether records acknowledged at a level must survive the faults of the run.
     #[must_use]
     pub fn promising(mut self, is_promise: fn(Durability) -> bool) -> Self {

@@ -11,6 +11,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 pub use series::{Interval, Series};
 pub use stages::{STAGES, ShardStages};
 
@@ -39,8 +40,17 @@ pub struct Results {
     pub stages: BTreeMap<u32, ShardStages>,
 }
 
+/// All counts and histograms of a finished run. Those of several machines can be added.
+#[derive(Serialize, Deserialize)]
+pub struct Samples {
+    pub series: Series,
+    pub totals: Totals,
+    /// Stages of each core that acknowledged messages, with the name of the core.
+    pub stages: Vec<(String, ShardStages)>,
+}
+
 /// Over the whole run without its warm-up.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Totals {
     pub due: u64,
     pub acknowledged: u64,
@@ -158,7 +168,41 @@ impl Results {
     }
 }
 
+impl Samples {
+    /// Adds a run of the same scenario with the same start.
+    pub fn add(&mut self, other: Self) {
+        self.series.add(&other.series);
+        self.totals.add(other.totals);
+        for (core, added) in other.stages {
+            match self.stages.iter_mut().find(|(known, _)| *known == core) {
+                Some((_, sum)) => sum.add(&added),
+                None => self.stages.push((core, added)),
+            }
+        }
+    }
+
+    /// Length of the time in which the counted messages were acknowledged.
+    pub fn seconds_of(&self, scenario: &Scenario) -> f64 {
+        let end = (self.totals.last_at as f64 / 1e9).max(scenario.seconds);
+        (end - scenario.warm_up_seconds).max(1e-9)
+    }
+}
+
 impl Totals {
+    fn add(&mut self, other: Self) {
+        self.due += other.due;
+        self.acknowledged += other.acknowledged;
+        self.bytes += other.bytes;
+        self.failed += other.failed;
+        self.failures.extend(other.failures);
+        self.unsent += other.unsent;
+        self.response.add(&other.response);
+        self.service.add(&other.service);
+        self.end_to_end.add(&other.end_to_end);
+        self.lag.add(&other.lag);
+        self.last_at = self.last_at.max(other.last_at);
+    }
+
     fn add_failure(&mut self, text: &str) {
         self.failed += 1;
         let known = self.failures.iter().position(|(known, _)| **known == *text);

@@ -4,21 +4,28 @@
 use std::ops::Range;
 
 use hdrhistogram::Histogram;
+use serde::{Deserialize, Serialize};
 
+#[derive(Serialize, Deserialize)]
 pub struct Series {
     length: u64,
     intervals: Vec<Interval>,
     /// Index and times of the last used interval, which is mostly used again.
+    #[serde(skip)]
     last: (usize, Range<u64>),
 }
 
 /// The histograms have two digits, since there may be hundreds of intervals.
+#[derive(Serialize, Deserialize)]
 pub struct Interval {
     pub due: u64,
     pub acknowledged: u64,
     pub failed: u64,
+    #[serde(with = "stored")]
     pub response: Histogram<u64>,
+    #[serde(with = "stored")]
     pub service: Histogram<u64>,
+    #[serde(with = "stored")]
     pub end_to_end: Histogram<u64>,
 }
 
@@ -45,6 +52,19 @@ impl Series {
         interval.map_or(0.0, |interval| interval.acknowledged as f64 * 1e9 / self.length as f64)
     }
 
+    /// Adds a series with the same start and the same length of intervals.
+    pub fn add(&mut self, other: &Self) {
+        self.intervals.resize_with(self.intervals.len().max(other.intervals.len()), Interval::new);
+        for (sum, added) in self.intervals.iter_mut().zip(&other.intervals) {
+            sum.due += added.due;
+            sum.acknowledged += added.acknowledged;
+            sum.failed += added.failed;
+            sum.response += &added.response;
+            sum.service += &added.service;
+            sum.end_to_end += &added.end_to_end;
+        }
+    }
+
     pub fn at(&mut self, time: u64) -> &mut Interval {
         if !self.last.1.contains(&time) {
             let number = time / self.length;
@@ -61,17 +81,34 @@ impl Series {
 
 impl Interval {
     fn new() -> Self {
-        let minute = 60_000_000_000;
-        let histogram =
-            Histogram::new_with_bounds(1_000, minute, 2).expect("the bounds are in order");
         Self {
             due: 0,
             acknowledged: 0,
             failed: 0,
-            response: histogram.clone(),
-            service: histogram.clone(),
-            end_to_end: histogram,
+            response: histogram(),
+            service: histogram(),
+            end_to_end: histogram(),
         }
+    }
+}
+
+fn histogram() -> Histogram<u64> {
+    let minute = 60_000_000_000;
+    Histogram::new_with_bounds(1_000, minute, 2).expect("the bounds are in order")
+}
+
+mod stored {
+    use hdrhistogram::Histogram;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use crate::latency::Counts;
+
+    pub fn serialize<S: Serializer>(times: &Histogram<u64>, to: S) -> Result<S::Ok, S::Error> {
+        Counts::of(times).serialize(to)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Histogram<u64>, D::Error> {
+        Ok(Counts::deserialize(from)?.added_to(super::histogram()))
     }
 }
 

@@ -4,12 +4,12 @@ use corelog_protocol::produce::StageTimes;
 
 use crate::latency::Latencies;
 
-/// In the order of a message's way. The last one is the rest of the service time: client, network, and the broker's
-/// kernel.
+/// In the order of a message's way. The last one is the rest of the service time: client, network, and the wait
+/// until the broker reads its socket. A broker that stands still has no clock for that wait.
 pub const STAGES: [&str; 9] =
     ["socket", "queue", "append", "write", "flush", "replicate", "quorum", "reply", "outside"];
 
-#[derive(Clone, Default)]
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct ShardStages {
     pub service: Latencies,
     stages: [Latencies; STAGES.len()],
@@ -25,6 +25,11 @@ impl ShardStages {
             rest = rest.saturating_sub(u64::from(nanos));
         }
         outside.record_nanos(rest);
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        self.service.add(&other.service);
+        self.stages.iter_mut().zip(&other.stages).for_each(|(sum, added)| sum.add(added));
     }
 
     pub fn each(&self) -> impl Iterator<Item = (&'static str, &Latencies)> {

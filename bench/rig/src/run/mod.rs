@@ -1,10 +1,11 @@
-//! One run: a thread sends by a schedule, another one reads and verifies everything, a third one enters the results.
+//! One run: some threads send by a schedule, as many read and verify, and one enters the results.
 //!
-//! The three threads exchange messages through mailboxes, which are emptied every few milliseconds, so that neither the
+//! The threads talk through mailboxes, which are emptied every few milliseconds, so that neither the
 //! sender nor a client waits for the results. The caller's thread may do something to the brokers meanwhile.
 
 mod faults;
 mod jitter;
+mod machine;
 mod processes;
 mod progress;
 mod reading;
@@ -14,26 +15,25 @@ mod work;
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::Result;
-use jitter::Jitter;
+use anyhow::{Result, anyhow};
+pub use machine::Machine;
 pub use processes::Processes;
 use progress::Meter;
 pub use progress::Progress;
 pub use reading::{Batches, CatchUp};
 pub use resources::Resources;
-use serde::{Deserialize, Serialize};
+use send::{Outbox, share_of};
 
 use crate::clock::Clock;
-use crate::conditions::Watch;
-use crate::drivers::{Deliveries, Driver, Producer, Reader, ShardWork, TopicPlan};
+use crate::drivers::{About, Driver, Producer, Reader, ShardWork, TopicPlan};
 use crate::history::{CheckResult, Content, History, Partition, ReadBatch, Stream};
 use crate::interrupt::Interrupt;
 use crate::mailbox::Mailbox;
 use crate::os;
 use crate::os::join;
-use crate::results::{Results, Sent, Series, ShardStages, Totals};
+use crate::results::{Results, Samples, Sent};
 use crate::scenario::{FaultKind, Scenario};
 
 /// Between the creation of the clients and the first message.
@@ -41,6 +41,9 @@ const LEAD_TIME: Duration = Duration::from_millis(50);
 
 /// How often the mailboxes are emptied.
 const TICK: Duration = Duration::from_millis(5);
+
+/// How often a waiting thread looks whether the run has ended.
+const POLL: Duration = Duration::from_millis(20);
 
 /// How long messages may stay without an answer, or unread, after the last one was sent.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(40);
@@ -52,18 +55,15 @@ pub struct Run<'a> {
     streams: Vec<Stream>,
     content: Content,
     results: Mutex<Results>,
-    deliveries: Arc<Deliveries>,
-    sent: Mailbox<Sent>,
+    outboxes: Vec<Outbox>,
     read: Mailbox<(Partition, ReadBatch)>,
     /// Messages that were never sent: when they were due, and when the sender gave up.
     unsent: Mailbox<(u64, u64)>,
     read_errors: Mailbox<anyhow::Error>,
-    /// Messages in `sent` so far.
-    sent_count: AtomicU64,
     /// Records from `read` that were entered into the results.
     read_count: AtomicU64,
     phase: AtomicU8,
-    /// Ends all phases at once.
+    /// Ends the sending early. The messages that were sent are still verified.
     interrupt: Interrupt,
 }
 
@@ -90,25 +90,38 @@ impl Run<'_> {
 
     /// Messages that were sent so far.
     pub fn sent(&self) -> u64 {
-        self.sent_count.load(Ordering::SeqCst)
+        self.outboxes.iter().map(|outbox| outbox.sent_count.load(Ordering::SeqCst)).sum()
+    }
+
+    fn answered(&self) -> u64 {
+        self.outboxes.iter().map(|outbox| outbox.deliveries.count()).sum()
     }
 
     /// Messages without an answer.
     pub fn in_flight(&self) -> u64 {
-        self.sent().saturating_sub(self.deliveries.count())
+        self.sent().saturating_sub(self.answered())
     }
 
     fn has_reached(&self, phase: Phase) -> bool {
-        self.phase.load(Ordering::SeqCst) >= phase as u8 || self.interrupt.is_raised()
+        self.phase.load(Ordering::SeqCst) >= phase as u8
+            || phase == Phase::Ending && self.interrupt.is_raised()
     }
 
-    /// Sleeps until this time of the run. Returns false if the run is over before.
+    /// Sleeps until the first message is due. Returns false if the run is cut short before.
+    fn await_start(&self) -> bool {
+        self.lasts_until(0.0)
+    }
+
+    /// Sleeps until this time of the run. Returns false if the run is over or interrupted before.
     fn lasts_until(&self, seconds: f64) -> bool {
         let at = (seconds * 1e9) as u64;
-        while self.now() < at && !self.has_reached(Phase::Over) {
-            std::thread::sleep(self.clock.until(at).min(Duration::from_millis(20)));
+        while !self.clock.until(at).is_zero() {
+            if self.has_reached(Phase::Over) || self.interrupt.is_raised() {
+                return false;
+            }
+            std::thread::sleep(self.clock.until(at).min(POLL));
         }
-        self.now() >= at
+        true
     }
 
     fn advance(&self, phase: Phase) {
@@ -120,7 +133,8 @@ impl Run<'_> {
 pub struct Prepared<'a> {
     run: Run<'a>,
     driver: &'a dyn Driver,
-    producers: Vec<Box<dyn Producer>>,
+    /// The clients of each thread.
+    producers: Vec<Vec<Box<dyn Producer>>>,
     /// Together they read every message.
     consumers: Vec<Box<dyn Reader>>,
     catch_up: Vec<Box<dyn Reader>>,
@@ -139,37 +153,57 @@ pub struct Finished {
 impl<'a> Prepared<'a> {
     /// `history`: of the scenario's streams, see [`Scenario::streams`].
     pub fn new(scenario: &'a Scenario, driver: &'a dyn Driver, history: History) -> Result<Self> {
+        Self::with_start(scenario, driver, history, None)
+    }
+
+    fn with_start(
+        scenario: &'a Scenario,
+        driver: &'a dyn Driver,
+        history: History,
+        start: Option<SystemTime>,
+    ) -> Result<Self> {
         let content = history.content().clone();
         let plan = topic_plan(scenario, &content);
         driver.make_topics(&plan)?;
+
+        let threads = scenario.messages.threads;
+        let partitions = scenario.partitions();
+        let count = partitions.len() as u32;
         let consumers = match &scenario.readers.shared {
-            None => vec![driver.reader(&plan)?],
+            None => (0..threads.min(count))
+                .map(|thread| {
+                    let share = share_of(count, thread, threads).map(|at| partitions[at as usize]);
+                    driver.reader(&plan, &Vec::from_iter(share))
+                })
+                .collect::<Result<_>>()?,
             Some(shared) => (0..shared.readers())
                 .map(|_| driver.shared_reader(&plan, shared))
                 .collect::<Result<_>>()?,
         };
-        let catch_up = (0..scenario.readers.catch_up).map(|_| driver.reader(&plan));
+        let catch_up = (0..scenario.readers.catch_up).map(|_| driver.reader(&plan, &partitions));
         let catch_up = catch_up.collect::<Result<_>>()?;
-        let fan_out = (0..scenario.readers.fan_out).map(|_| driver.reader(&plan));
+        let fan_out = (0..scenario.readers.fan_out).map(|_| driver.reader(&plan, &partitions));
         let fan_out = fan_out.collect::<Result<_>>()?;
 
-        let clock = Clock::starting_in(LEAD_TIME);
-        let deliveries = Arc::new(Deliveries::new(clock));
-        let producers = (0..scenario.messages.clients())
-            .map(|_| driver.producer(&plan, Arc::clone(&deliveries)))
-            .collect::<Result<_>>()?;
+        let clock = Clock::starting_in(start.map_or(Ok(LEAD_TIME), time_until)?);
+        let outboxes: Vec<_> = (0..threads).map(|_| Outbox::new(clock)).collect();
+        let mut producers = Vec::new();
+        for (thread, outbox) in (0..).zip(&outboxes) {
+            let clients = share_of(scenario.messages.clients(), thread, threads)
+                .map(|_| driver.producer(&plan, Arc::clone(&outbox.deliveries)));
+            producers.push(clients.collect::<Result<_>>()?);
+        }
+
         let run = Run {
             scenario,
             clock,
             streams: history.streams(),
             content,
             results: Mutex::new(Results::new(scenario, history)),
-            deliveries,
-            sent: Mailbox::default(),
+            outboxes,
             read: Mailbox::default(),
             unsent: Mailbox::default(),
             read_errors: Mailbox::default(),
-            sent_count: AtomicU64::new(0),
             read_count: AtomicU64::new(0),
             phase: AtomicU8::new(Phase::Sending as u8),
             interrupt: Interrupt::default(),
@@ -197,7 +231,11 @@ impl<'a> Prepared<'a> {
             let spawn = |reader| scope.spawn(move || reading::follow(run, reader));
             let fan_out: Vec<_> = fan_out.into_iter().map(spawn).collect();
             let sending = scope.spawn(move || {
-                send::send(run, producers);
+                std::thread::scope(|senders| {
+                    for (thread, clients) in (0..).zip(producers) {
+                        senders.spawn(move || send::send(run, thread, clients));
+                    }
+                });
                 run.advance(Phase::Draining);
                 Ok(())
             });
@@ -221,6 +259,16 @@ impl<'a> Prepared<'a> {
         let results = run.results.into_inner().unwrap_or_else(PoisonError::into_inner);
         Ok((value, Finished { results, catch_up, fan_out, read_errors }))
     }
+}
+
+/// Fails if the start has passed.
+pub fn time_until(start: SystemTime) -> Result<Duration> {
+    start.duration_since(SystemTime::now()).map_err(|late| {
+        anyhow!(
+            "the time of --start-at has passed {:.1?} ago: choose a later one on all machines",
+            late.duration()
+        )
+    })
 }
 
 /// Start of the names of a run's topics.
@@ -258,8 +306,10 @@ fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()>
         let is_last = run.has_reached(Phase::Draining);
         // Take the read records first and enter them last, so that the sends of all of them are already entered.
         run.read.take(&mut read);
-        run.deliveries.take(&mut delivered);
-        run.sent.take(&mut sent);
+        for outbox in &run.outboxes {
+            outbox.deliveries.take(&mut delivered);
+            outbox.sent.take(&mut sent);
+        }
         run.unsent.take(&mut unsent);
         let has_read = !read.is_empty();
         if run.scenario.readers.shared.is_some() {
@@ -294,25 +344,23 @@ fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()>
     }
 }
 
-/// The machine during the run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Machine {
-    pub steal_percent: f64,
-    pub busy_percent: f64,
-    /// Processor time of other programs. Unknown for brokers that the bench did not start.
-    pub others_percent: Option<f64>,
-    pub load: f64,
-    pub jitter_p99_ns: u64,
-    pub jitter_max_ns: u64,
+/// The circumstances of one measurement.
+pub struct Attempt<'a> {
+    /// Also part of the names of its topics.
+    pub seed: u64,
+    pub progress: Progress,
+    pub interrupt: &'a Interrupt,
+    /// When the first message is due. `None`: as soon as the clients are ready.
+    pub start: Option<SystemTime>,
 }
 
 /// The measurements of a run.
 pub struct Measured {
+    pub about: About,
     pub checked: CheckResult,
-    pub series: Series,
-    pub totals: Totals,
-    /// Stages of each core that acknowledged messages, with the name of the core.
-    pub stages: Vec<(String, ShardStages)>,
+    pub samples: Samples,
+    /// The time of the run at which Ctrl-C has ended the sending.
+    pub interrupted_at_seconds: Option<f64>,
     pub catch_up: Vec<CatchUp>,
     pub fan_out: Vec<CatchUp>,
     pub backlog: Option<CatchUp>,
@@ -342,15 +390,9 @@ impl Measured {
         self.checked.is_clean() && self.further_readers().all(CatchUp::is_clean)
     }
 
-    /// Length of the time in which the counted messages were acknowledged.
-    pub fn seconds_of(&self, scenario: &Scenario) -> f64 {
-        let end = (self.totals.last_at as f64 / 1e9).max(scenario.seconds);
-        (end - scenario.warm_up_seconds).max(1e-9)
-    }
-
     /// Acknowledged messages.
     pub fn per_second(&self, scenario: &Scenario) -> f64 {
-        self.totals.acknowledged as f64 / self.seconds_of(scenario)
+        self.samples.totals.acknowledged as f64 / self.samples.seconds_of(scenario)
     }
 }
 
@@ -359,45 +401,58 @@ pub fn measure(
     scenario: &Scenario,
     driver: &dyn Driver,
     mut processes: Processes<'_>,
-    seed: u64,
-    progress: Progress,
-    interrupt: &Interrupt,
+    Attempt { seed, progress, interrupt, start }: Attempt<'_>,
 ) -> Result<Measured> {
-    let began = crate::unix_seconds();
-    let history = History::new(seed, &scenario.streams()).streaming();
+    let history = History::new(seed, &scenario.streams())
+        .with_payload(Arc::clone(&scenario.payload))
+        .streaming();
     let content = history.content().clone();
-    let mut prepared = Prepared::new(scenario, driver, history)?;
+    let mut prepared = Prepared::with_start(scenario, driver, history, start)?;
     prepared.run.interrupt = interrupt.clone();
+    let clock = prepared.run.clock;
+    let began = crate::unix_seconds() + clock.until(0).as_secs();
 
     let mut work = work::WorkMeter::new(driver.shards()?);
     let cpu_before = processes.cpu_seconds();
     let read_before = processes.disk_read_bytes();
-    let watch = Watch::start();
-    let own_cpu = os::cpu_seconds();
-    let jitter = Jitter::start();
-    let begin = Instant::now();
-    let ended =
-        prepared.run(progress, |run| faults::inflict(run, driver, processes.started(), &mut work));
-    // Ctrl-C also stops the brokers that the bench has started, so it comes before their errors.
-    interrupt.check()?;
-    let (resources, finished) = ended?;
+    let has_fault = |kind| scenario.faults.iter().any(|fault| fault.what == kind);
+    let is_killed = has_fault(FaultKind::Kill);
+
+    // Other programs can be told apart only from a fixed set of own processes. The kernel's writeback of
+    // another broker's page cache would count as a disturbance too.
+    let is_fixed = processes.started().is_some() && !is_killed && !has_fault(FaultKind::Join);
+    let ids = processes.ids().filter(|_| is_fixed);
+    let broker_seconds = || Some(ids.as_ref()?.iter().copied().map(os::cpu_seconds_of).sum());
+
+    let ((resources, conditions, interrupted_at_seconds), mut finished) =
+        prepared.run(progress, |run| {
+            std::thread::scope(|scope| {
+                let watching = scope.spawn(|| {
+                    let machine = Machine::watch(run, broker_seconds);
+                    if interrupt.is_raised() {
+                        eprintln!("Verifying the records so far. Another Ctrl-C quits at once.");
+                    }
+                    Ok((machine, interrupt.is_raised().then(|| run.now() as f64 / 1e9)))
+                });
+                let resources = faults::inflict(run, driver, processes.started(), &mut work);
+                let resources = resources.inspect_err(|_| run.advance(Phase::Over))?;
+                let (machine, interrupted_at) = join(watching)?;
+                Ok((resources, machine, interrupted_at))
+            })
+        })?;
     if let Some(error) = finished.read_errors.into_iter().next() {
         return Err(error);
     }
+    if interrupt.is_raised() {
+        finished.catch_up.retain(|reader| reader.is_complete || reader.anomalies > 0);
+    }
 
-    let seconds = begin.elapsed().as_secs_f64();
+    let seconds = clock.now() as f64 / 1e9;
     work.add(driver.shards()?);
     let cpu = processes.cpu_seconds();
     let cpu = cpu_before.zip(cpu).map(|(before, after)| (after - before).max(0.0));
-    let conditions = watch.stop();
-    let own = os::cpu_seconds() - own_cpu + cpu.unwrap_or_default();
-    let own_percent = own * 100.0 / (seconds * os::processors() as f64);
-    let is_killed = scenario.faults.iter().any(|fault| fault.what == FaultKind::Kill);
     let Results { history, series, totals, stages, .. } = finished.results;
-    let jitter = jitter.stop();
-    // The kernel writes back the page cache of other brokers, and that time would count as a disturbance.
-    let others_percent =
-        processes.started().map(|_| (conditions.busy_percent - own_percent).max(0.0));
+    let stages = stages.into_iter().map(|(core, of)| (driver.core_name(core), of)).collect();
 
     let checked = history.check(&[]);
     let further_readers = finished.catch_up.iter().chain(&finished.fan_out);
@@ -408,33 +463,28 @@ pub fn measure(
 
     // The backlog comes last, since emptying the caches may restart the brokers and so reset their counters.
     let mut backlog = None;
-    if scenario.readers.backlog {
+    if scenario.readers.backlog && !interrupt.is_raised() {
         let plan = topic_plan(scenario, &content);
         processes.empty_caches(&plan)?;
 
         let read_before = processes.disk_read_bytes();
-        let reader = reading::backlog(driver, &plan, &content, checked.held)?;
+        let reader =
+            reading::backlog(driver, &plan, &content, checked.held, scenario.readers.work_us)?;
         disk_read_per_byte = processes.disk_read_per_byte(read_before, reader.bytes);
         backlog = Some(reader);
     }
 
     Ok(Measured {
+        about: driver.about(),
         checked,
-        series,
-        totals,
-        stages: stages.into_iter().map(|(core, of)| (driver.core_name(core), of)).collect(),
+        samples: Samples { series, totals, stages },
+        interrupted_at_seconds: interrupted_at_seconds
+            .or(interrupt.is_raised().then_some(scenario.seconds)),
         catch_up: finished.catch_up,
         fan_out: finished.fan_out,
         backlog,
         disk_read_per_byte,
-        conditions: Machine {
-            steal_percent: conditions.steal_percent,
-            busy_percent: conditions.busy_percent,
-            others_percent,
-            load: conditions.load,
-            jitter_p99_ns: jitter.p99,
-            jitter_max_ns: jitter.max,
-        },
+        conditions,
         began,
         shards: work.sums,
         resources,

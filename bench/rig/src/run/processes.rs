@@ -53,7 +53,7 @@ impl Processes<'_> {
         }
     }
 
-    fn ids(&self) -> Option<Vec<u32>> {
+    pub fn ids(&self) -> Option<Vec<u32>> {
         let ids: Vec<u32> = match self {
             Self::Started(brokers) => {
                 brokers.members().into_iter().filter_map(|at| brokers.process(at)).collect()

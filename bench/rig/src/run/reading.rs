@@ -6,11 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 
-use super::{ANSWER_TIME_MAX, Phase, Run};
+use super::{ANSWER_TIME_MAX, POLL, Phase, Run};
 use crate::drivers::{Driver, Reader, Record, TopicPlan};
 use crate::history::{Content, Partition, ReadBatch};
-
-const POLL: Duration = Duration::from_millis(20);
 
 /// Collects records that were read together into batches.
 pub struct Batches<'a> {
@@ -85,7 +83,10 @@ pub fn consume(run: &Run<'_>, mut reader: Box<dyn Reader>) {
             // Records that arrive together have one time: when the program had them.
             batches.add(&record, *at.get_or_insert_with(|| run.now()));
         });
+        let count = batches.list.iter().map(|(_, batch)| batch.records.len() as u64).sum();
         run.read.append(&mut batches.list);
+        work_on(run, count);
+
         if let Err(error) = polled {
             run.read_errors.push(anyhow!("the consumer failed: {error}"));
             if run.scenario.seconds.is_finite() {
@@ -93,6 +94,14 @@ pub fn consume(run: &Run<'_>, mut reader: Box<dyn Reader>) {
             }
             std::thread::sleep(POLL);
         }
+    }
+}
+
+/// Spends the time that a slow consumer needs for so many records, or less if the sending ends.
+fn work_on(run: &Run<'_>, count: u64) {
+    let end = run.now() + count * u64::from(run.scenario.readers.work_us) * 1_000;
+    while run.now() < end && !run.has_reached(Phase::Ending) {
+        std::thread::sleep(run.clock.until(end).min(POLL));
     }
 }
 
@@ -136,7 +145,9 @@ impl<'a> Pass<'a> {
         }
     }
 
-    fn poll(&mut self, reader: &mut dyn Reader) -> Result<()> {
+    /// Returns the number of new records.
+    fn poll(&mut self, reader: &mut dyn Reader) -> Result<u64> {
+        let before = self.found.records;
         reader.poll(POLL, &mut |record| {
             self.found.records += 1;
             self.found.bytes += record.value.map_or(0, <[u8]>::len) as u64;
@@ -145,16 +156,22 @@ impl<'a> Pass<'a> {
             let id = self.content.identify(record.key, record.value);
             self.found.anomalies += u64::from(*expected != record.offset || id.is_none());
             *expected = record.offset + 1;
-        })
+        })?;
+        Ok(self.found.records - before)
     }
 
     /// Reads until the pass has `wanted` records, or none has come for [`ANSWER_TIME_MAX`].
-    fn read_to_end(mut self, reader: &mut dyn Reader, wanted: u64) -> Result<CatchUp> {
+    fn read_to_end(
+        mut self,
+        reader: &mut dyn Reader,
+        wanted: u64,
+        work_us: u32,
+    ) -> Result<CatchUp> {
         let mut last_record_at = Instant::now();
         while self.found.records < wanted && last_record_at.elapsed() < ANSWER_TIME_MAX {
-            let before = self.found.records;
-            self.poll(reader)?;
-            if self.found.records > before {
+            let count = self.poll(reader)?;
+            if count > 0 {
+                std::thread::sleep(Duration::from_micros(count * u64::from(work_us)));
                 last_record_at = Instant::now();
             }
         }
@@ -173,10 +190,15 @@ pub fn catch_up(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
         return Ok(CatchUp::default());
     }
 
-    let wanted = run.deliveries.count();
+    let wanted = run.answered();
     let mut pass = Pass::start(&run.content);
     while pass.found.records < wanted && !run.has_reached(Phase::Over) {
-        pass.poll(&mut *reader)?;
+        work_on(run, pass.poll(&mut *reader)?);
+    }
+
+    // A slow consumer is behind on purpose.
+    if run.scenario.readers.work_us > 0 {
+        return pass.read_to_end(&mut *reader, wanted, 0);
     }
     Ok(pass.finish(wanted))
 }
@@ -185,9 +207,9 @@ pub fn catch_up(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
 pub fn follow(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
     let mut pass = Pass::start(&run.content);
     while !run.has_reached(Phase::Over) {
-        pass.poll(&mut *reader)?;
+        work_on(run, pass.poll(&mut *reader)?);
     }
-    pass.read_to_end(&mut *reader, run.read_count.load(Ordering::SeqCst))
+    pass.read_to_end(&mut *reader, run.read_count.load(Ordering::SeqCst), 0)
 }
 
 /// Reads the `wanted` records of a finished run with a new client.
@@ -196,11 +218,12 @@ pub fn backlog(
     plan: &TopicPlan,
     content: &Content,
     wanted: u64,
+    work_us: u32,
 ) -> Result<CatchUp> {
     // The time includes the client's start, since Corelog's client fetches before its first poll.
     let pass = Pass::start(content);
-    let mut reader = driver.reader(plan)?;
-    pass.read_to_end(&mut *reader, wanted)
+    let mut reader = driver.reader(plan, &Vec::from_iter(plan.partitions()))?;
+    pass.read_to_end(&mut *reader, wanted, work_us)
 }
 
 #[cfg(test)]

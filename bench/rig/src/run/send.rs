@@ -1,12 +1,15 @@
-//! The thread that sends. In an open loop it follows the schedule and never looks at answers; in a closed loop it
+//! A thread that sends its share of the load. In an open loop it follows the schedule and never looks at answers; in a closed loop it
 //! follows the answers.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{ANSWER_TIME_MAX, Phase, Run, Sent};
-use crate::drivers::{Delivery, Message, Producer};
+use super::{ANSWER_TIME_MAX, POLL, Phase, Run, Sent};
+use crate::clock::Clock;
+use crate::drivers::{Deliveries, Delivery, Message, Producer};
 use crate::history::{RecordId, Stream};
+use crate::mailbox::Mailbox;
 use crate::os;
 use crate::schedule::{Plan, Schedule};
 
@@ -16,48 +19,91 @@ const BURST_MAX: u32 = 256;
 /// Time after the end of a run in which overdue messages are still sent. The rest count as unsent.
 const GRACE_MAX: Duration = Duration::from_secs(10);
 
-pub fn send(run: &Run<'_>, producers: Vec<Box<dyn Producer>>) {
+/// The sends and answers of one thread. Each thread has its own, so that they share no lock.
+pub struct Outbox {
+    pub deliveries: Arc<Deliveries>,
+    pub sent: Mailbox<Sent>,
+    /// Messages in `sent` so far.
+    pub sent_count: AtomicU64,
+}
+
+impl Outbox {
+    pub fn new(clock: Clock) -> Self {
+        Self {
+            deliveries: Arc::new(Deliveries::new(clock)),
+            sent: Mailbox::default(),
+            sent_count: AtomicU64::new(0),
+        }
+    }
+}
+
+/// The threads take the producers, and the times of the schedule, in turn.
+pub fn send(run: &Run<'_>, thread: u32, clients: Vec<Box<dyn Producer>>) {
     os::precise_timers();
     let scenario = run.scenario;
-    let mut sender = Sender::new(run, producers);
-    run.clock.sleep_until(0);
+    let threads = scenario.messages.threads;
+    let mut sender = Sender::new(run, thread, clients);
+    if !run.await_start() {
+        return;
+    }
+
     let plan = &scenario.schedule;
     if let Plan::Closed { in_flight } = *plan {
-        sender.closed_loop(u64::from(in_flight));
+        sender.closed_loop(share_of(in_flight, thread, threads).len() as u64);
     } else if let Some(schedule) =
         plan.schedule(scenario.seconds, run.content.seed, &scenario.trace)
     {
-        sender.open_loop(schedule);
+        sender.open_loop(Box::new(schedule.skip(thread as usize).step_by(threads as usize)));
     }
     sender.drain();
 }
 
+/// The numbers below `count` that belong to one of so many threads.
+pub fn share_of(count: u32, thread: u32, threads: u32) -> impl ExactSizeIterator<Item = u32> {
+    (thread..count).step_by(threads as usize)
+}
+
 struct Sender<'a> {
     run: &'a Run<'a>,
+    outbox: &'a Outbox,
     clients: Vec<Box<dyn Producer>>,
-    /// Next sequence number of each stream.
-    sequences: Vec<u64>,
+    producers: Vec<ProducerState>,
     /// Number of messages sent so far.
     count: u64,
-    /// The producer of the next message.
+    /// Index of the producer of the next message.
     turn: usize,
-    /// Next topic of each producer.
-    topics: Vec<u32>,
     value: Vec<u8>,
 }
 
+struct ProducerState {
+    /// Among the producers of all threads.
+    number: u32,
+    next_topic: u32,
+    /// Next sequence number in each topic.
+    sequences: Vec<u64>,
+}
+
 impl<'a> Sender<'a> {
-    fn new(run: &'a Run<'a>, clients: Vec<Box<dyn Producer>>) -> Self {
-        let (count, topics) = (run.scenario.messages.producers, run.scenario.topics.count);
+    fn new(run: &'a Run<'a>, thread: u32, clients: Vec<Box<dyn Producer>>) -> Self {
+        let messages = &run.scenario.messages;
+        let topics = run.scenario.topics.count;
+
         // Each producer goes round all topics, and they start at different ones.
-        let first = |producer| u64::from(producer) * u64::from(topics) / u64::from(count);
+        let producers =
+            share_of(messages.producers, thread, messages.threads).map(|number| ProducerState {
+                number,
+                next_topic: (u64::from(number) * u64::from(topics) / u64::from(messages.producers))
+                    as u32,
+                sequences: vec![0; topics as usize],
+            });
+        let outbox = &run.outboxes[thread as usize];
         Self {
             run,
+            outbox,
             clients,
-            sequences: vec![0; (count * topics) as usize],
+            producers: producers.collect(),
             count: 0,
             turn: 0,
-            topics: (0..count).map(|producer| first(producer) as u32).collect(),
             value: Vec::new(),
         }
     }
@@ -108,45 +154,44 @@ impl<'a> Sender<'a> {
             if now >= end || self.run.has_reached(Phase::Ending) {
                 return;
             }
-            let answered = self.run.deliveries.count();
+            let answered = self.outbox.deliveries.count();
             for _ in 0..in_flight.saturating_sub(self.count - answered) {
                 // In a closed loop a message is due when there is room for it.
                 self.send(now);
             }
-            self.run.deliveries.wait_for_more(answered, clock.until(end));
+            self.outbox.deliveries.wait_for_more(answered, clock.until(end).min(POLL));
         }
     }
 
     fn send(&mut self, due: u64) {
         let Run { scenario, clock, .. } = *self.run;
-        let producer = self.turn;
-        self.turn = if producer + 1 == self.topics.len() { 0 } else { producer + 1 };
-        let next = &mut self.topics[producer];
-        let topic = *next;
-        *next = if topic + 1 == scenario.topics.count { 0 } else { topic + 1 };
+        let client = self.turn % self.clients.len();
+        let next_turn = (self.turn + 1) % self.producers.len();
+        let producer = &mut self.producers[std::mem::replace(&mut self.turn, next_turn)];
         self.count += 1;
-        let stream = producer as u32 * scenario.topics.count + topic;
+
+        let topic = producer.next_topic;
+        producer.next_topic = (topic + 1) % scenario.topics.count;
+        let sequence = producer.sequences[topic as usize];
+        producer.sequences[topic as usize] += 1;
+
+        let stream = producer.number * scenario.topics.count + topic;
         let Stream { topic, keys, level } = self.run.streams[stream as usize];
-        let sequence = self.sequences[stream as usize];
-        self.sequences[stream as usize] += 1;
         let id = RecordId { stream, sequence };
         let key = self.run.content.write(id, scenario.messages.bytes, &mut self.value);
         // Where a command waits for each partition, each must get records all the time.
         let is_spread = keys == 0 && scenario.seconds.is_infinite();
         let partition =
             is_spread.then(|| (sequence % u64::from(scenario.topics.partitions)) as u32);
-        let client = match self.clients.len() {
-            1 => 0,
-            clients => producer % clients,
-        };
+
         // Reported before an answer can come.
-        self.run.sent.push(Sent { stream, due, at: clock.now() });
-        self.run.sent_count.fetch_add(1, Ordering::SeqCst);
+        self.outbox.sent.push(Sent { stream, due, at: clock.now() });
+        self.outbox.sent_count.fetch_add(1, Ordering::SeqCst);
         let key = key.as_ref().map(|key| &key[..]);
         let message = Message { id, topic, partition, key, value: &self.value, level };
         if let Err(failure) = self.clients[client].send(&message) {
             let (at, result) = (clock.now(), Err(failure));
-            self.run.deliveries.push(Delivery { first: id, count: 1, at, result });
+            self.outbox.deliveries.push(Delivery { first: id, count: 1, at, result });
         }
     }
 
@@ -154,12 +199,12 @@ impl<'a> Sender<'a> {
     fn drain(&mut self) {
         let limit = Instant::now() + ANSWER_TIME_MAX;
         loop {
-            let answered = self.run.deliveries.count();
+            let answered = self.outbox.deliveries.count();
             if answered >= self.count || Instant::now() > limit || self.run.has_reached(Phase::Over)
             {
                 return;
             }
-            self.run.deliveries.wait_for_more(answered, Duration::from_millis(20));
+            self.outbox.deliveries.wait_for_more(answered, POLL);
         }
     }
 }

@@ -168,7 +168,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             let partitions = scenario.topics.count * scenario.topics.partitions;
             std::thread::sleep(DELETION_TIME.max(DELETION_TIME_PER_PARTITION * partitions));
             rustix::fs::sync();
-            result.is_verified &= measured.is_clean() && measured.totals.failed == 0;
+            result.is_verified &= measured.is_clean() && measured.samples.totals.failed == 0;
             if round > 0 {
                 result.rounds.push(Round::of(scenario, &measured));
             }
@@ -238,7 +238,7 @@ fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> 
 
 impl Round {
     fn of(scenario: &Scenario, measured: &Measured) -> Self {
-        let (totals, is_open) = (&measured.totals, scenario.schedule.is_open());
+        let (totals, is_open) = (&measured.samples.totals, scenario.schedule.is_open());
         let times = if is_open { &totals.response } else { &totals.service };
         let millions = measured.checked.total().sent.max(1) as f64 / 1e6;
         Self {

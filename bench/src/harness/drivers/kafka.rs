@@ -18,8 +18,9 @@ use corelog_rig::drivers::{
     About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
     TopicPlan, id_of, tag_of,
 };
+use corelog_rig::history::Partition;
 use corelog_rig::mailbox::Mailbox;
-use corelog_rig::scenario::{Messages, Scenario};
+use corelog_rig::scenario::{Messages, Scenario, SharedReading};
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -76,7 +77,8 @@ impl Kafka {
             // Connects to all brokers at once, and not at the first message for each.
             .set("enable.sparse.connections", "false");
         apply_profile(profile, &mut config)?;
-        let admin: AdminClient<DefaultClientContext> = config.create()?;
+        let admin: AdminClient<DefaultClientContext> =
+            with_settings(config.clone(), &scenario.messages)?.create()?;
         let answer = admin.inner().fetch_metadata(None, TIMEOUT);
         answer.with_context(|| format!("no Kafka broker answers at {servers}"))?;
         Ok(Self {
@@ -146,11 +148,29 @@ impl Kafka {
         }
     }
 
+    fn consumer(&self, settings: &[(&str, &str)]) -> Result<BaseConsumer> {
+        let mut config = self.config.clone();
+        for &(name, value) in settings {
+            config.set(name, value);
+        }
+        if get_rdkafka_version().0 >= VERSION_WITH_FETCH_BACKOFF {
+            config.set("fetch.queue.backoff.ms", "1");
+        } else {
+            // A queue of 1 GiB is rarely full.
+            config.set("queued.max.messages.kbytes", "1048576");
+            config.set("queued.min.messages", "10000000");
+        }
+        let consumer: BaseConsumer = with_settings(config, &self.messages)?.create()?;
+        consumer.fetch_metadata(None, TIMEOUT)?;
+        Ok(consumer)
+    }
+
     /// A client for a producer, which knows the topics and has its producer id.
     fn sender(&self, plan: &TopicPlan) -> Result<ThreadedProducer<Reports>> {
         let mut config = self.config.clone();
         config
             .set("linger.ms", (self.messages.linger_us as f64 / 1e3).to_string())
+            .set("compression.type", self.messages.compression.to_string())
             .set("message.timeout.ms", TIMEOUT.as_millis().to_string())
             // The partitioner of Kafka's Java client and of Corelog's.
             .set("partitioner", "murmur2_random");
@@ -159,7 +179,8 @@ impl Kafka {
             // Idempotence needs `acks=all`. Without it, a retry could store a message twice.
             false => config.set("acks", "1").set("retries", "0"),
         };
-        let producer: ThreadedProducer<Reports> = config.create_with_context(Reports::default())?;
+        let producer: ThreadedProducer<Reports> =
+            with_settings(config, &self.messages)?.create_with_context(Reports::default())?;
         producer.client().fetch_metadata(None, TIMEOUT)?;
         // The client asks for its producer id in the background. Only a delivery shows that it has one.
         let topic = warm_up_topic(plan);
@@ -168,6 +189,28 @@ impl Kafka {
         producer.flush(2 * TIMEOUT).context("a first message gets no answer")?;
         Ok(producer)
     }
+}
+
+/// Lets the scenario's settings replace the bench's. Each kind of client ignores those of the other kind.
+fn with_settings(mut config: ClientConfig, messages: &Messages) -> Result<ClientConfig> {
+    for (name, value) in messages.client_settings() {
+        // The report describes these, and librdkafka has two names for each.
+        let option = match name {
+            "acks" | "request.required.acks" => Some("--durability"),
+            "linger.ms" | "queue.buffering.max.ms" => Some("--linger"),
+            "compression.type" | "compression.codec" => Some("--compression"),
+            "bootstrap.servers" | "metadata.broker.list" => Some("--broker"),
+            _ if name.contains("password") || name.contains("secret") || name == "ssl.key.pem" => {
+                Some("--profile, since reports show all settings")
+            }
+            _ => None,
+        };
+        if let Some(option) = option {
+            anyhow::bail!("client setting `{name}`: use {option}");
+        }
+        config.set(name, value);
+    }
+    Ok(config)
 }
 
 /// A topic for the first message of each producer, which is not part of the run.
@@ -246,33 +289,36 @@ impl Driver for Kafka {
         Ok(Box::new(Sender { producer, names: topic_names(plan) }))
     }
 
-    fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>> {
-        let mut config = self.config.clone();
+    fn reader(&self, plan: &TopicPlan, partitions: &[Partition]) -> Result<Box<dyn Reader>> {
         // The client demands a group, although it joins none and commits nothing.
-        config
-            .set("group.id", &plan.prefix)
-            .set("enable.auto.commit", "false")
-            .set("auto.offset.reset", "error");
-        if get_rdkafka_version().0 >= VERSION_WITH_FETCH_BACKOFF {
-            config.set("fetch.queue.backoff.ms", "1");
-        } else {
-            // A queue of 1 GiB is rarely full.
-            config.set("queued.max.messages.kbytes", "1048576");
-            config.set("queued.min.messages", "10000000");
-        }
-        let consumer: BaseConsumer = config.create()?;
-        consumer.fetch_metadata(None, TIMEOUT)?;
+        let consumer = self.consumer(&[
+            ("group.id", &plan.prefix),
+            ("enable.auto.commit", "false"),
+            ("auto.offset.reset", "error"),
+        ])?;
         let names = topic_names(plan);
-        let mut partitions = TopicPartitionList::new();
-        for (topic, partition) in plan.partitions() {
-            partitions.add_partition_offset(
-                &names[topic as usize],
-                partition as i32,
-                Offset::Offset(0),
-            )?;
+        let mut list = TopicPartitionList::new();
+        for &(topic, partition) in partitions {
+            list.add_partition_offset(&names[topic as usize], partition as i32, Offset::Offset(0))?;
         }
         let numbers = names.into_iter().zip(0..).collect();
-        Ok(Box::new(Receiver { consumer, unassigned: Some(partitions), numbers }))
+        Ok(Box::new(Receiver { consumer, unassigned: Some(list), numbers }))
+    }
+
+    fn shared_reader(&self, plan: &TopicPlan, shared: &SharedReading) -> Result<Box<dyn Reader>> {
+        let SharedReading::Group { group, .. } = shared else {
+            anyhow::bail!("the driver of Kafka's protocol has no queues: remove `readers.shared`");
+        };
+        let id = format!("{}-{group}", plan.prefix);
+        let consumer = self.consumer(&[("group.id", &id), ("auto.offset.reset", "earliest")])?;
+
+        let names = topic_names(plan);
+        consumer.subscribe(&Vec::from_iter(names.iter().map(String::as_str)))?;
+        Ok(Box::new(Receiver {
+            consumer,
+            unassigned: None,
+            numbers: names.into_iter().zip(0..).collect(),
+        }))
     }
 
     fn leader(&self) -> Result<Option<BrokerId>> {

@@ -13,6 +13,7 @@ use corelog_rig::drivers::{
     About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
     TopicPlan,
 };
+use corelog_rig::history::Partition;
 use futures_lite::StreamExt;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::{Receiver, UnboundedReceiver, UnboundedSender, channel, unbounded_channel};
@@ -81,10 +82,10 @@ impl Driver for Nats {
         Ok(Box::new(Line { plan: plan.clone(), orders, _runtime: Arc::clone(&self.runtime) }))
     }
 
-    fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>> {
+    fn reader(&self, plan: &TopicPlan, partitions: &[Partition]) -> Result<Box<dyn Reader>> {
         let context = self.context()?;
         let (sender, ready) = channel(READY_MAX);
-        for (topic, partition) in plan.partitions() {
+        for &(topic, partition) in partitions {
             let name = plan.stream(topic, partition);
             let mut messages = self.runtime.block_on(async {
                 let stream = context.get_stream(name).await?;

@@ -11,6 +11,7 @@ use corelog_rig::drivers::{
     About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
     TopicPlan,
 };
+use corelog_rig::history::Partition;
 use redis::streams::StreamReadReply;
 use redis::{Client, Connection, RedisResult, Value};
 
@@ -78,8 +79,8 @@ impl Driver for Redis {
         Ok(Box::new(Line { plan: plan.clone(), orders: sender }))
     }
 
-    fn reader(&self, plan: &TopicPlan) -> Result<Box<dyn Reader>> {
-        let places: Vec<_> = plan.partitions().collect();
+    fn reader(&self, plan: &TopicPlan, partitions: &[Partition]) -> Result<Box<dyn Reader>> {
+        let places = partitions.to_vec();
         let keys =
             places.iter().map(|(topic, partition)| plan.stream(*topic, *partition)).collect();
         let connection = self.client.get_connection()?;

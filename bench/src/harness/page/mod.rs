@@ -5,6 +5,7 @@ mod chart;
 mod stages;
 
 use std::fmt::Write;
+use std::time::{Duration, UNIX_EPOCH};
 
 use axis::{Axis, nines};
 use chart::Band;
@@ -12,7 +13,9 @@ pub use chart::{Chart, Line};
 use corelog_rig::drivers::About;
 use corelog_rig::latency::{Quantiles, show};
 use corelog_rig::report::{Table, thousands, with_two_digits};
+use corelog_rig::schedule::Plan;
 
+use super::gate::Status;
 use super::outcome::{Interval, Outcome};
 use super::text;
 
@@ -73,7 +76,11 @@ pub fn body(outcome: &Outcome) -> String {
     body += &percentiles(outcome).render();
     body += &over_time(outcome).render_with(&faults(outcome));
     body += &rates(outcome).render_with(&faults(outcome));
-    if outcome.is_open_loop {
+    // A steady rate would give this chart a single point.
+    if matches!(
+        outcome.scenario.schedule,
+        Plan::Step { .. } | Plan::Spike { .. } | Plan::Trace { .. }
+    ) {
         body += &offered(outcome.complete_intervals()).render();
     }
     if !outcome.stages.is_empty() {
@@ -99,12 +106,14 @@ fn head(outcome: &Outcome) -> String {
     let broker = format!("{name} {version}, {brokers}. An acknowledgment means {ack}.");
     html += &format!("<p class=\"soft\">{}</p>\n", escape(&broker));
     html += &banner(&text::verification(outcome), !outcome.is_clean());
+    for check in &outcome.checks {
+        html += &banner(&check.sentence, check.status != Status::Passed);
+    }
     let closed = (!outcome.is_open_loop).then(|| text::CLOSED.to_owned());
-    for warning in closed.into_iter().chain(text::unsent(outcome)).chain(text::unmeasured(outcome))
-    {
+    for warning in closed.into_iter().chain(text::warnings(outcome)) {
         html += &banner(&warning, true);
     }
-    html
+    paragraphs(html, &outcome.notes)
 }
 
 /// The figures that a reader looks for first.
@@ -384,7 +393,7 @@ fn facts(outcome: &Outcome) -> String {
         ("memory", format!("{} GiB", host.memory_gib)),
         ("kernel", host.kernel.clone()),
         ("governor", host.governor.clone()),
-        ("mitigations", host.mitigations.join("; ")),
+        ("mitigations", format!("{}, listed in result.json", host.mitigations.len())),
         ("disk", format!("{}, {}", host.disk, host.disk_blocks)),
         ("file system", host.file_system.clone()),
         ("steal during the run", format!("{:.1} %", machine.steal_percent)),
@@ -395,7 +404,11 @@ fn facts(outcome: &Outcome) -> String {
         ("commit", host.commit.clone()),
         ("build", host.flags.clone()),
         ("settings' fingerprint", outcome.fingerprint.clone()),
-        ("began", format!("{} s after 1970", outcome.began_unix_seconds)),
+        (
+            "began",
+            humantime::format_rfc3339(UNIX_EPOCH + Duration::from_secs(outcome.began_unix_seconds))
+                .to_string(),
+        ),
     ] {
         let _ = write!(html, "<dt>{name}</dt><dd>{}</dd>", escape(&value));
     }

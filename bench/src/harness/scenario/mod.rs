@@ -1,8 +1,9 @@
-//! The sources of a scenario: a file, the shipped ones, and options.
+//! The sources of a scenario: a file, a workload of OpenMessaging, the shipped ones, and options.
 
+mod open_messaging;
 mod options;
 mod read;
 pub mod shipped;
 
-pub use options::LoadOptions;
-pub use read::read;
+pub use options::{LoadOptions, parse_pair};
+pub use read::{load_files, read};

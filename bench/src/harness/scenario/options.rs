@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bytesize::ByteSize;
 use clap::Args;
 use corelog_protocol::Durability;
+use corelog_protocol::batch::Compression;
+use corelog_rig::history::content::HEAD_BYTES;
 use corelog_rig::report::{thousands, with_two_digits};
-use corelog_rig::scenario::Scenario;
+use corelog_rig::scenario::{Payload, Scenario};
 use corelog_rig::schedule::Plan;
 
-use super::read;
+use super::read::{load_payload, read_with_pace};
 
 const PER_SECOND_DEFAULT: f64 = 1_000.0;
 const SECONDS_DEFAULT: f64 = 30.0;
@@ -29,6 +31,15 @@ pub struct LoadOptions {
     /// Length of a message's value, such as 200 or 1KiB (default: 100)
     #[arg(long)]
     size: Option<ByteSize>,
+    /// Fill the values from this file, behind 24 bytes that identify them. --size is then its mean line, or all of a binary file
+    #[arg(long, value_name = "FILE")]
+    payload: Option<String>,
+    /// none, gzip, snappy, lz4 or zstd. Random values do not shrink, so add --payload (default: none)
+    #[arg(long, value_name = "CODEC")]
+    compression: Option<Compression>,
+    /// A setting of the client library, such as batch_bytes_max=65536, or batch.size=65536 with --driver kafka. May be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
+    client: Vec<(String, String)>,
     /// Time of sending with the warm-up, such as 10s or 5m (default: 30s)
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     duration: Option<Duration>,
@@ -44,12 +55,18 @@ pub struct LoadOptions {
     /// Producers, which share up to 4 clients (default: 1)
     #[arg(long, value_name = "N")]
     producers: Option<u32>,
+    /// Threads that send, each with at least one producer. As many consumers divide the partitions (default: 1)
+    #[arg(long, value_name = "N")]
+    threads: Option<u32>,
     /// Distinct keys of each producer (default: messages have no key)
     #[arg(long, value_name = "N")]
     keys: Option<u64>,
     /// Consumers that each read every message (default: 1)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     consumers: Option<u32>,
+    /// Time that a consumer spends on each message, such as 2ms (default: 0s)
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    consumer_work: Option<Duration>,
     /// quorum_durable, quorum_memory, leader_durable or leader_memory (default: quorum_durable)
     #[arg(long, value_name = "LEVEL")]
     durability: Option<Durability>,
@@ -64,8 +81,38 @@ pub struct LoadOptions {
 impl LoadOptions {
     /// Returns the named scenario or the default one, with these options in place of its keys. The caller checks it.
     pub fn scenario(&self, name: Option<&str>) -> Result<Scenario> {
+        let has_pace = self.rate.is_some() || self.in_flight.is_some();
+        self.applied_to(name.map(|name| read_with_pace(name, has_pace)).transpose()?)
+    }
+
+    /// The same for the first trial of a search for a rate. It is checked.
+    pub fn trial(
+        &self,
+        name: Option<&str>,
+        per_second: f64,
+        default_seconds: f64,
+    ) -> Result<Scenario> {
+        ensure!(
+            self.rate.is_none() && self.in_flight.is_none(),
+            "`sweep` chooses the rates: bound them with --from and --to"
+        );
+        let scenario = self.applied_to(name.map(|name| read_with_pace(name, true)).transpose()?)?;
+        let mut trial =
+            scenario.as_trial(self.duration.map_or(default_seconds, |time| time.as_secs_f64()));
+        replace(&mut trial.warm_up_seconds, self.warm_up.map(|time| time.as_secs_f64()));
+
+        trial.schedule = match trial.schedule {
+            Plan::Poisson { .. } => Plan::Poisson { per_second },
+            _ => Plan::Constant { per_second },
+        };
+        trial.title = title(&trial, "at rising rates");
+        trial.check()?;
+        Ok(trial)
+    }
+
+    fn applied_to(&self, named: Option<Scenario>) -> Result<Scenario> {
         let seconds = self.duration.map(|duration| duration.as_secs_f64());
-        let mut scenario = match (name.map(read).transpose()?, seconds) {
+        let mut scenario = match (named, seconds) {
             (Some(named), _) if *self == Self::default() => return Ok(named),
             (Some(named), None) => named,
             // Spikes and faults keep their share of the time.
@@ -77,8 +124,19 @@ impl LoadOptions {
         };
         self.replace_keys(&mut scenario);
 
+        // A mixed payload depends on the size. The file of a named scenario was read with it.
+        if self.payload.is_some()
+            || matches!(scenario.messages.payload, Some(Payload::Mixed { .. }))
+        {
+            load_payload(&mut scenario, |file| Ok(std::fs::read(file)?))?;
+        }
+        if self.payload.is_some() && self.size.is_none() {
+            let lines = str::from_utf8(&scenario.payload).map_or(1, |text| text.lines().count());
+            scenario.messages.bytes = (scenario.payload.len() / lines).max(HEAD_BYTES);
+        }
+
         // The texts of a named scenario describe another load.
-        scenario.title = title(&scenario);
+        scenario.title = title(&scenario, &pace(&scenario.schedule));
         scenario.about.clear();
         Ok(scenario)
     }
@@ -91,6 +149,16 @@ impl LoadOptions {
         replace(warm_up_seconds, self.warm_up.map(|time| time.as_secs_f64()));
 
         replace(&mut messages.bytes, self.size.map(|size| size.as_u64() as usize));
+        replace(
+            &mut messages.payload,
+            self.payload.clone().map(|file| Some(Payload::File { file })),
+        );
+        replace(&mut messages.compression, self.compression);
+        messages
+            .client
+            .extend(self.client.iter().map(|(name, value)| (name.clone(), value.as_str().into())));
+        replace(&mut messages.threads, self.threads);
+        messages.producers = messages.producers.max(messages.threads);
         replace(&mut messages.producers, self.producers);
         replace(&mut messages.keys, self.keys);
         replace(&mut messages.level, self.durability);
@@ -100,8 +168,17 @@ impl LoadOptions {
         replace(&mut topics.partitions, self.partitions);
         // The consumer that verifies is always there.
         replace(&mut readers.fan_out, self.consumers.map(|consumers| consumers - 1));
+        replace(
+            &mut readers.work_us,
+            self.consumer_work.map(|time| time.as_micros().try_into().unwrap_or(u32::MAX)),
+        );
         replace(&mut broker.count, self.brokers);
     }
+}
+
+pub fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 fn replace<T>(key: &mut T, option: Option<T>) {
@@ -116,8 +193,8 @@ fn default_scenario(seconds: f64) -> Scenario {
     Scenario { warm_up_seconds, ..Scenario::new(schedule, seconds) }
 }
 
-fn title(scenario: &Scenario) -> String {
-    let pace = match scenario.schedule {
+fn pace(schedule: &Plan) -> String {
+    match *schedule {
         Plan::Constant { per_second } | Plan::Poisson { per_second } => {
             let is_whole = per_second.fract() == 0.0;
             let rate = if is_whole { thousands(per_second) } else { with_two_digits(per_second) };
@@ -125,7 +202,10 @@ fn title(scenario: &Scenario) -> String {
         }
         Plan::Closed { in_flight } => format!("{} in flight", thousands(in_flight.into())),
         Plan::Step { .. } | Plan::Spike { .. } | Plan::Trace { .. } => "at a changing rate".into(),
-    };
+    }
+}
+
+fn title(scenario: &Scenario, pace: &str) -> String {
     let partitions = match u64::from(scenario.topics.count) * u64::from(scenario.topics.partitions)
     {
         1 => "1 partition".into(),

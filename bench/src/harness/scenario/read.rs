@@ -2,14 +2,22 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result};
-use corelog_rig::scenario::Scenario;
+use anyhow::{Context, Result, ensure};
+use corelog_protocol::random::Random;
+use corelog_rig::scenario::{Payload, Scenario};
 use corelog_rig::schedule::{Plan, parse_trace};
 
-use super::shipped;
+use super::{open_messaging, shipped};
+
+const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
 /// `name`: of a shipped scenario, or the path of a file.
 pub fn read(name: &str) -> Result<Scenario> {
+    read_with_pace(name, false)
+}
+
+/// `has_pace`: the caller replaces the schedule, so the file may leave its rate open.
+pub fn read_with_pace(name: &str, has_pace: bool) -> Result<Scenario> {
     if let Some(scenario) = shipped::by_name(name) {
         return Ok(scenario);
     }
@@ -18,18 +26,59 @@ pub fn read(name: &str) -> Result<Scenario> {
         format!("{name} is no shipped scenario (see `corelog-bench scenarios`) and no file that can be read")
     })?;
     let folder = path.parent().unwrap_or(Path::new("."));
-    parse(&text, |file| Ok(std::fs::read_to_string(folder.join(file))?)).context(name.to_owned())
+    if name.ends_with(".yaml") || name.ends_with(".yml") {
+        return open_messaging::parse(&text, folder, has_pace).context(name.to_owned());
+    }
+    parse(&text, |file| Ok(std::fs::read(folder.join(file))?)).context(name.to_owned())
 }
 
-/// `open`: gives the text of a file that the scenario names.
-pub fn parse(text: &str, open: impl Fn(&str) -> Result<String>) -> Result<Scenario> {
+/// `open`: gives the bytes of a file that the scenario names.
+pub fn parse(text: &str, open: impl Fn(&str) -> Result<Vec<u8>>) -> Result<Scenario> {
     let mut scenario: Scenario = toml::from_str(text)?;
+    scenario.check()?;
+    load_files(&mut scenario, open)?;
+    Ok(scenario)
+}
+
+/// Gives a scenario its trace and its payload.
+pub fn load_files(scenario: &mut Scenario, open: impl Fn(&str) -> Result<Vec<u8>>) -> Result<()> {
     if let Plan::Trace { file } = &scenario.schedule {
-        let trace = open(file).and_then(|text| parse_trace(&text));
+        let trace = open(file).and_then(|bytes| parse_trace(str::from_utf8(&bytes)?));
         scenario.trace = trace.with_context(|| format!("`schedule.file` {file}"))?;
     }
-    scenario.check()?;
-    Ok(scenario)
+    load_payload(scenario, open)
+}
+
+pub fn load_payload(scenario: &mut Scenario, open: impl Fn(&str) -> Result<Vec<u8>>) -> Result<()> {
+    let payload = match &scenario.messages.payload {
+        None => return Ok(()),
+        Some(Payload::File { file }) => open(file).with_context(|| format!("payload {file}"))?,
+        &Some(Payload::Mixed { random_share, variants }) => {
+            mixed_values(scenario.messages.bytes, random_share, variants)?
+        }
+    };
+    ensure!(!payload.is_empty(), "the payload is empty");
+    scenario.payload = payload.into();
+    Ok(())
+}
+
+fn mixed_values(bytes: usize, random_share: f64, variants: u32) -> Result<Vec<u8>> {
+    ensure!(
+        (0.0..=1.0).contains(&random_share),
+        "the payload's share of random bytes must be from 0 to 1"
+    );
+    let len = bytes.saturating_mul(variants as usize);
+    ensure!(
+        (1..=PAYLOAD_BYTES_MAX).contains(&len),
+        "the payload's variants must take from 1 byte to 1 GiB"
+    );
+
+    let mut random = Random::new(1);
+    let mut values = vec![0; len];
+    for value in values.chunks_mut(bytes) {
+        value[..(bytes as f64 * random_share) as usize].fill_with(|| random.next_u64() as u8);
+    }
+    Ok(values)
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ pub fn by_name(name: &str) -> Option<Scenario> {
     let text = text(name)?;
     let trace = |file: &str| {
         let known = TRACES.iter().find(|(name, _)| *name == file);
-        known.map(|(_, text)| (*text).to_owned()).context("no such trace is shipped")
+        known.map(|(_, text)| text.as_bytes().to_vec()).context("no such trace is shipped")
     };
     Some(parse(text, trace).expect("a test reads every shipped scenario"))
 }

@@ -1,0 +1,280 @@
+//! Decides whether side B is worse than side A.
+//!
+//! A figure is computed from *all* samples of a side, so a stall counts with every record that it
+//! has delayed. Neighboring samples are not independent, though. So the interval of confidence comes
+//! from resampling whole *blocks*: the turns of a comparison, or the intervals of a stored run.
+//!
+//! Source: the bootstrap with non-overlapping blocks, E. Carlstein, Annals of Statistics 14 (1986).
+
+use corelog_protocol::random::Random;
+use hdrhistogram::Histogram;
+use serde::{Deserialize, Serialize};
+
+const DRAWS: usize = 2_000;
+/// Share of the draws beyond each end of the interval.
+const TAIL: f64 = 0.025;
+pub const BLOCKS_MIN: usize = 3;
+/// On a disturbed machine only a doubling counts.
+const DISTURBED_THRESHOLD: f64 = 1.0;
+
+/// The samples of a stretch of time.
+#[derive(Clone, Debug)]
+pub struct Block {
+    /// Ascending times in ns, each with the number of samples up to it.
+    counts_up_to: Vec<(u64, u64)>,
+    per_second: f64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Figure {
+    /// A quantile of the times, such as 0.99.
+    Quantile(f64),
+    Throughput,
+}
+
+/// How the blocks of the two sides belong together.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Pairing {
+    /// Blocks with the same index were measured in turns, or have the same part of a schedule.
+    Paired,
+    Independent,
+}
+
+/// B divided by A, with its interval of 95 %.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Ratio {
+    pub low: f64,
+    pub middle: f64,
+    pub high: f64,
+}
+
+/// How B is, compared with A. The verdict on several figures is the greatest of theirs.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum Verdict {
+    Same,
+    Better,
+    Unknown,
+    Worse,
+}
+
+impl Block {
+    pub fn new(times: &Histogram<u64>, per_second: f64) -> Self {
+        let mut count = 0;
+        let counts_up_to = times.iter_recorded().map(|step| {
+            count += step.count_at_value();
+            (step.value_iterated_to(), count)
+        });
+        Self { counts_up_to: counts_up_to.collect(), per_second }
+    }
+
+    fn count_up_to(&self, nanos: u64) -> u64 {
+        let end = self.counts_up_to.partition_point(|(time, _)| *time <= nanos);
+        self.counts_up_to[..end].last().map_or(0, |(_, count)| *count)
+    }
+}
+
+impl Figure {
+    /// The figure of all these blocks together: nanoseconds, or records per second. 0 without samples.
+    pub fn of<'a>(self, blocks: impl ExactSizeIterator<Item = &'a Block> + Clone) -> f64 {
+        let Self::Quantile(quantile) = self else {
+            let count = blocks.len().max(1) as f64;
+            return blocks.map(|block| block.per_second).sum::<f64>() / count;
+        };
+
+        let count_up_to = |nanos| blocks.clone().map(|block| block.count_up_to(nanos)).sum::<u64>();
+        let rank = (quantile * count_up_to(u64::MAX) as f64).ceil() as u64;
+
+        // A search for the lowest time with that rank is cheaper than merging the histograms.
+        let slowest = blocks.clone().filter_map(|block| block.counts_up_to.last());
+        let mut times = 0..slowest.map(|(time, _)| *time).max().unwrap_or(0);
+        while !times.is_empty() {
+            let middle = times.start.midpoint(times.end);
+            if count_up_to(middle) >= rank {
+                times.end = middle;
+            } else {
+                times.start = middle + 1;
+            }
+        }
+        times.start as f64
+    }
+}
+
+impl Ratio {
+    /// `None` if a side has no samples, or fewer than [`BLOCKS_MIN`] blocks.
+    ///
+    /// # Panics
+    /// Paired sides have different numbers of blocks.
+    pub fn new(figure: Figure, a: &[Block], b: &[Block], pairing: Pairing) -> Option<Self> {
+        assert!(pairing == Pairing::Independent || a.len() == b.len());
+        let count = a.len().min(b.len());
+        let middle = (figure.of(b.iter()) / figure.of(a.iter())).ln();
+        if count < BLOCKS_MIN || !middle.is_finite() {
+            return None;
+        }
+
+        // Equal seeds draw the same indexes on both sides.
+        let of_a = resample(figure, a, 1);
+        let of_b = resample(figure, b, if pairing == Pairing::Paired { 1 } else { 2 });
+        let mut draws: Vec<f64> = of_a.zip(of_b).map(|(a, b)| (b / a).ln()).collect();
+        draws.retain(|draw| draw.is_finite());
+        draws.sort_by(f64::total_cmp);
+        let cut = (draws.len() as f64 * TAIL) as usize;
+        let low = *draws.get(cut)?;
+        let high = *draws.iter().nth_back(cut)?;
+
+        // Few blocks underestimate their variance. So the interval grows as Student's t does.
+        // The polynomial fits the ratio of its 97.5 % quantile to that of the normal distribution.
+        let freedom = count as f64 - 1.0;
+        let growth =
+            (1.0 + 1.21 / freedom + 2.4 / freedom.powi(2)) * (count as f64 / freedom).sqrt();
+        let widened = |end: f64| (middle + (end - middle) * growth).exp();
+        Some(Self {
+            low: widened(low.min(middle)),
+            middle: middle.exp(),
+            high: widened(high.max(middle)),
+        })
+    }
+
+    /// A side is worse if the difference exceeds the threshold, and the whole interval half of it.
+    /// `threshold`: 0.05 is 5 %.
+    pub fn verdict(self, figure: Figure, threshold: f64, is_disturbed: bool) -> Verdict {
+        let threshold = if is_disturbed { threshold.max(DISTURBED_THRESHOLD) } else { threshold };
+        let cost = if figure == Figure::Throughput { self.inverse() } else { self };
+        let is_certain =
+            |ratio: Self| ratio.middle > 1.0 + threshold && ratio.low > 1.0 + threshold / 2.0;
+
+        // A single stall can multiply a tail, and leave the interval open. That is never "the same".
+        let is_large = self.middle.max(1.0 / self.middle) > 1.0 + 2.0 * threshold;
+
+        if is_certain(cost) {
+            Verdict::Worse
+        } else if is_certain(cost.inverse()) {
+            Verdict::Better
+        } else if is_disturbed || is_large {
+            Verdict::Unknown
+        } else {
+            Verdict::Same
+        }
+    }
+
+    fn inverse(self) -> Self {
+        Self { low: 1.0 / self.high, middle: 1.0 / self.middle, high: 1.0 / self.low }
+    }
+}
+
+/// The figure of many random choices of blocks, with replacement.
+fn resample(figure: Figure, blocks: &[Block], seed: u64) -> impl Iterator<Item = f64> {
+    let mut random = Random::new(seed);
+    (0..DRAWS).map(move |_| {
+        let draw = |_| &blocks[random.below(blocks.len() as u64) as usize];
+        let chosen: Vec<_> = (0..blocks.len()).map(draw).collect();
+        figure.of(chosen.iter().copied())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MEDIAN: Figure = Figure::Quantile(0.5);
+    const P99: Figure = Figure::Quantile(0.99);
+
+    /// Response times of a real broker at 1,000 records a second. A line is an interval of 250 ms,
+    /// with its times in µs.
+    const RECORDED: &str = include_str!("../testdata/response-times.txt");
+
+    /// Draws 30 turns from the recording. `change` gets the number of a turn, and its times in ns.
+    fn turns(random: &mut Random, change: impl Fn(usize, &mut [u64])) -> Vec<Block> {
+        let lines: Vec<_> = RECORDED.lines().collect();
+        let turn = |number| {
+            let first = random.below(lines.len() as u64 - 2) as usize;
+            let words = lines[first..first + 3].iter().flat_map(|line| line.split(' '));
+            let mut times: Vec<_> =
+                words.map(|word| word.parse::<u64>().unwrap() * 1_000).collect();
+            change(number, &mut times);
+
+            let mut histogram = Histogram::new(2).unwrap();
+            times.iter().for_each(|time| histogram.record(*time).unwrap());
+            Block::new(&histogram, times.len() as f64)
+        };
+        (0..30).map(turn).collect()
+    }
+
+    fn verdict(figure: Figure, a: &[Block], b: &[Block]) -> Verdict {
+        let threshold = if figure == P99 { 0.25 } else { 0.05 };
+        Ratio::new(figure, a, b, Pairing::Paired).unwrap().verdict(figure, threshold, false)
+    }
+
+    /// Counts a verdict in 20 comparisons of the recording with a changed one.
+    fn count(wanted: Verdict, figure: Figure, change: impl Fn(usize, &mut [u64])) -> usize {
+        let mut random = Random::new(1);
+        let attempt =
+            |_| verdict(figure, &turns(&mut random, |_, _| {}), &turns(&mut random, &change));
+        (0..20).map(attempt).filter(|verdict| *verdict == wanted).count()
+    }
+
+    #[test]
+    fn recording_is_rarely_worse_or_better_than_itself() {
+        for wanted in [Verdict::Worse, Verdict::Better] {
+            assert!(count(wanted, MEDIAN, |_, _| {}) + count(wanted, P99, |_, _| {}) <= 1);
+        }
+    }
+
+    #[test]
+    fn stalls_in_a_fifth_of_the_turns_that_triple_the_p99_are_worse() {
+        let p99 = P99.of(turns(&mut Random::new(7), |_, _| {}).iter()) as u64;
+        let stall = |number: usize, times: &mut [u64]| {
+            if number.is_multiple_of(5) {
+                times[..150].fill(3 * p99);
+            }
+        };
+        assert!(count(Verdict::Worse, P99, stall) >= 19);
+    }
+
+    #[test]
+    fn single_long_stall_is_never_the_same() {
+        let stall = |number, times: &mut [u64]| {
+            if number == 3 {
+                times.fill(900_000_000);
+            }
+        };
+        assert_eq!(count(Verdict::Unknown, P99, stall), 20);
+    }
+
+    #[test]
+    fn exchanged_sides_get_the_opposite_verdict() {
+        let mut random = Random::new(1);
+        let fast = turns(&mut random, |_, _| {});
+        let slow =
+            turns(&mut random, |_, times| times.iter_mut().for_each(|time| *time += *time / 4));
+        assert_eq!(verdict(MEDIAN, &fast, &slow), Verdict::Worse);
+        assert_eq!(verdict(MEDIAN, &slow, &fast), Verdict::Better);
+    }
+
+    #[test]
+    fn disturbed_machine_hides_a_small_difference_and_no_large_one() {
+        let small = Ratio { low: 1.2, middle: 1.3, high: 1.4 };
+        let large = Ratio { low: 11.0, middle: 16.0, high: 24.0 };
+        assert_eq!(small.verdict(MEDIAN, 0.05, true), Verdict::Unknown);
+        assert_eq!(large.verdict(MEDIAN, 0.05, true), Verdict::Worse);
+        assert_eq!(large.verdict(Figure::Throughput, 0.05, true), Verdict::Better);
+    }
+
+    #[test]
+    fn quantile_of_blocks_equals_that_of_their_merged_histograms() {
+        let mut merged = Histogram::<u64>::new(3).unwrap();
+        let mut blocks = Vec::new();
+        for line in RECORDED.lines() {
+            let mut histogram = Histogram::new(3).unwrap();
+            line.split(' ').for_each(|word| histogram.record(word.parse().unwrap()).unwrap());
+            blocks.push(Block::new(&histogram, 0.0));
+            merged.add(histogram).unwrap();
+        }
+        assert_eq!(P99.of(blocks.iter()) as u64, merged.value_at_quantile(0.99));
+        assert_eq!(Ratio::new(P99, &blocks[..2], &blocks[..2], Pairing::Paired), None);
+    }
+}

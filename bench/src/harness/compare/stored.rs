@@ -1,0 +1,126 @@
+//! Takes the sides from two stored results, or from one and its repetition.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use corelog_rig::verdict::{Block, Pairing};
+
+use super::{Arguments, Noise, Sides, quiet};
+use crate::harness::folder::Stored;
+use crate::harness::gate::Gate;
+use crate::harness::merge::Together;
+use crate::harness::outcome::Outcome;
+use crate::harness::target::{Origin, Target};
+use crate::harness::{run_once, stem};
+
+/// Two runs at different times differ by more than two sides in turns.
+const NOISE: Noise = Noise { typical: 0.2, tail: 0.5 };
+
+pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
+    ensure!(
+        !arguments.turns.changes_a_broker(),
+        "--b-env, --b-secure and --layouts need two brokers, and no stored result"
+    );
+    let a = read(&arguments.a)?;
+    let b = match &arguments.b {
+        Some(folder) => read(folder)?,
+        None => {
+            check_target(&a.outcome, &arguments.target)?;
+            let scenario = a.outcome.scenario.clone();
+            run_once(
+                scenario,
+                &arguments.target,
+                arguments.floor_seconds,
+                &Gate::default(),
+                &Together::default(),
+                &out.join("repeated"),
+            )?
+        }
+    };
+
+    let blocks = [blocks_of(&a), blocks_of(&b)];
+    let outcomes = [a.outcome, b.outcome];
+    let [a, b] = &outcomes;
+    ensure!(
+        a.is_open_loop == b.is_open_loop,
+        "one side is an open loop and the other a closed one: they have no figure in common"
+    );
+
+    // With one schedule, a spike or a fault lies in the same intervals of both runs.
+    let is_paired =
+        a.scenario.schedule == b.scenario.schedule && blocks[0].len() == blocks[1].len();
+    let disturbed_count = outcomes.iter().filter(|outcome| outcome.is_disturbed).count();
+    let mut notes = differences(a, b);
+    notes.extend(outcomes.iter().find_map(|outcome| outcome.conditions.bench_limit()));
+
+    Ok(Sides {
+        a: format!("{}, {}", stem(&arguments.a), a.scenario.title),
+        b: format!("{}, {}", stem(arguments.b.as_deref().unwrap_or("repeated")), b.scenario.title),
+        io_backends: None,
+        notes,
+        quiet: quiet(disturbed_count, outcomes.len()),
+        is_disturbed: disturbed_count > 0,
+        is_clean: outcomes.iter().all(|run| {
+            run.is_clean()
+                && (run.verdict.refused + run.verdict.open == 0 || !run.scenario.faults.is_empty())
+        }),
+        is_bench_saturated: outcomes.iter().any(|run| run.conditions.bench_limit().is_some()),
+        is_interrupted: false,
+        is_open_loop: a.is_open_loop,
+        blocks,
+        pairing: if is_paired { Pairing::Paired } else { Pairing::Independent },
+        noise: NOISE,
+    })
+}
+
+fn read(folder: &str) -> Result<Stored> {
+    ensure!(
+        Path::new(folder).is_dir(),
+        "{folder} is no folder of a result: name two results, one result to repeat, or two brokers"
+    );
+    Stored::read(Path::new(folder))
+}
+
+/// The intervals with records that were due after the warm-up.
+fn blocks_of(Stored { outcome, samples }: &Stored) -> Vec<Block> {
+    let seconds = samples.series.length() as f64 / 1e9;
+    let end = (outcome.scenario.seconds / seconds).ceil() as usize;
+    let start = (outcome.scenario.warm_up_seconds / seconds) as usize;
+    let intervals = samples.series.intervals().take(end).skip(start);
+    intervals
+        .map(|interval| Block::new(&interval.response, interval.acknowledged as f64 / seconds))
+        .collect()
+}
+
+/// The target must have the same kind of brokers. Those that this program cannot start must be named again.
+fn check_target(before: &Outcome, target: &Target) -> Result<()> {
+    let driver = target.driver.name();
+    ensure!(
+        before.about.name == driver,
+        "the stored run measured {}, and this one would measure {driver}: choose it with --driver",
+        before.about.name
+    );
+    ensure!(
+        before.origin != Origin::Given || target.is_running(),
+        "the brokers of the stored run were already running: name them with --broker HOST:PORT"
+    );
+    ensure!(
+        before.origin != Origin::Binary || target.binary.is_some() || target.is_running(),
+        "the stored run measured another program ({}): name it with --binary PATH",
+        before.brokers
+    );
+    Ok(())
+}
+
+fn differences(a: &Outcome, b: &Outcome) -> Vec<String> {
+    let facts = [
+        ("fingerprint of the load and the settings", &a.fingerprint, &b.fingerprint),
+        ("commit", &a.host.commit, &b.host.commit),
+        ("build", &a.host.flags, &b.host.flags),
+        ("machine", &a.host.describe(), &b.host.describe()),
+        ("broker", &a.brokers, &b.brokers),
+        ("meaning of an acknowledgment", &a.about.ack, &b.about.ack),
+    ];
+    let changed = facts.into_iter().filter(|(_, a, b)| a != b);
+    changed.map(|(name, a, b)| format!("The {name} differs. A: {a}. B: {b}.")).collect()
+}

@@ -1,0 +1,194 @@
+//! Measures two brokers, or one broker with two settings. Both run all the time and take turns, so that a slow change of the
+//! machine affects both.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use corelog_broker::IoBackend;
+use corelog_protocol::random::Random;
+use corelog_rig::interrupt::Interrupted;
+use corelog_rig::run::Measured;
+use corelog_rig::scenario::Scenario;
+use corelog_rig::verdict::{BLOCKS_MIN, Block, Pairing};
+
+use super::{Noise, Sides, are_too_many, quiet};
+use crate::harness::host::Host;
+use crate::harness::outcome::is_disturbed;
+use crate::harness::scenario::{parse_pair, shipped};
+use crate::harness::target::{Kind, Session, Target};
+use crate::harness::{scenario, stem};
+
+const NOISE: Noise = Noise { typical: 0.05, tail: 0.25 };
+
+#[derive(Args)]
+#[group(id = "turns")]
+#[command(next_help_heading = "Brokers in turns")]
+pub struct Arguments {
+    /// Scenario for sides that are brokers
+    #[arg(long, default_value = "single-durable")]
+    scenario: String,
+    /// Pairs of measurements
+    #[arg(long, default_value_t = 30)]
+    rounds: usize,
+    /// Length of each measurement
+    #[arg(long, default_value_t = 1.0)]
+    seconds: f64,
+    /// Environment variable of B's broker
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
+    b_env: Vec<(String, String)>,
+    /// Give B's broker a cluster key, as `broker.secure` does
+    #[arg(long)]
+    b_secure: bool,
+    /// Layouts of `corelog-tune plan` for the two brokers and their load
+    #[arg(long, num_args = 2, value_names = ["A", "B"])]
+    layouts: Vec<PathBuf>,
+    /// Before each measurement print `turn A` or `turn B`, and wait for a line on stdin
+    #[arg(long)]
+    step: bool,
+}
+
+impl Arguments {
+    pub fn changes_a_broker(&self) -> bool {
+        self.b_secure || !self.b_env.is_empty() || !self.layouts.is_empty()
+    }
+}
+
+struct Side {
+    letter: char,
+    name: String,
+    scenario: Scenario,
+    session: Session,
+    blocks: Vec<Block>,
+    disturbed_count: usize,
+    bench_limits: Vec<String>,
+    is_clean: bool,
+}
+
+pub fn measure(given: [&str; 2], target: &Target, arguments: &Arguments) -> Result<Sides> {
+    ensure!(
+        !target.is_running() && matches!(target.driver, Kind::Corelog | Kind::Kafka),
+        "`compare` starts both sides, which it can do with Corelog only: use `run` on each broker, and compare the two folders"
+    );
+    let mut a = Side::start('A', given[0], target, arguments)?;
+    let mut b = Side::start('B', given[1], target, arguments)?;
+    let is_open_loop = a.scenario.schedule.is_open();
+    ensure!(
+        is_open_loop == b.scenario.schedule.is_open(),
+        "one side is an open loop and the other a closed one: they have no figure in common"
+    );
+
+    let is_interrupted = match take_turns([&mut a, &mut b], arguments) {
+        Err(error) if error.is::<Interrupted>() && a.blocks.len() >= BLOCKS_MIN => true,
+        result => result.map(|()| false)?,
+    };
+
+    let rounds = a.blocks.len();
+    let disturbed_count = a.disturbed_count + b.disturbed_count;
+    let host = Host::look(a.session.folder());
+    let mut notes = vec![format!(
+        "{rounds} pairs of {} s in turns, on {}, commit {}.",
+        arguments.seconds,
+        host.describe(),
+        host.commit
+    )];
+    let is_bench_saturated = are_too_many(a.bench_limits.len() + b.bench_limits.len(), 2 * rounds);
+    notes.extend(a.bench_limits.pop().or(b.bench_limits.pop()).filter(|_| is_bench_saturated));
+    Ok(Sides {
+        io_backends: Some([a.io_backend(), b.io_backend()]),
+        a: format!("{}, I/O by {}", a.name, a.io_backend()),
+        b: format!("{}, I/O by {}", b.name, b.io_backend()),
+        notes,
+        quiet: quiet(disturbed_count, 2 * rounds),
+        is_disturbed: are_too_many(disturbed_count, 2 * rounds),
+        is_clean: a.is_clean && b.is_clean,
+        is_bench_saturated,
+        is_interrupted,
+        is_open_loop,
+        blocks: [a.blocks, b.blocks],
+        pairing: Pairing::Paired,
+        noise: NOISE,
+    })
+}
+
+fn take_turns(mut sides: [&mut Side; 2], arguments: &Arguments) -> Result<()> {
+    let mut random = Random::new(corelog_rig::unix_nanos());
+    for round in 0..=arguments.rounds {
+        // With a fixed order, a periodic stall could always meet the same side.
+        if random.below(2) == 1 {
+            sides.reverse();
+        }
+        let first = sides[0].take_turn(arguments)?;
+        let second = sides[1].take_turn(arguments)?;
+
+        // The first pair warms both sides up.
+        if round > 0 {
+            sides[0].count(&first);
+            sides[1].count(&second);
+        }
+    }
+    Ok(())
+}
+
+impl Side {
+    fn start(letter: char, given: &str, target: &Target, arguments: &Arguments) -> Result<Self> {
+        let mut target = target.clone();
+        let is_scenario = [".toml", ".yaml", ".yml"].iter().any(|end| given.ends_with(end))
+            || shipped::text(given).is_some();
+        if !is_scenario && given != "own" {
+            target.binary = Some(given.into());
+        }
+
+        let file = if is_scenario { given } else { &arguments.scenario };
+        let mut scenario = scenario::read(file)?.as_trial(arguments.seconds);
+        scenario.check().context(file.to_owned())?;
+
+        let mut name = format!("{}, {}", stem(given), scenario.title);
+        let is_b = letter == 'B';
+        if is_b {
+            target.variables.clone_from(&arguments.b_env);
+            scenario.broker.secure |= arguments.b_secure;
+        }
+        if scenario.broker.secure {
+            name += ", secured";
+        }
+        if let Some(layout) = arguments.layouts.get(usize::from(is_b)) {
+            name = format!("layout {}, {name}", stem(&layout.to_string_lossy()));
+            target.layout = Some(layout.clone());
+        }
+
+        let session = Session::start(&target, &scenario)?;
+        Ok(Self {
+            letter,
+            name,
+            scenario,
+            session,
+            blocks: Vec::new(),
+            disturbed_count: 0,
+            bench_limits: Vec::new(),
+            is_clean: true,
+        })
+    }
+
+    fn take_turn(&mut self, arguments: &Arguments) -> Result<Measured> {
+        if arguments.step {
+            println!("turn {}", self.letter);
+            let bytes = std::io::stdin().read_line(&mut String::new())?;
+            ensure!(bytes > 0, "--step: stdin was closed");
+        }
+        let measured = self.session.measure(&self.scenario)?;
+        self.is_clean &= measured.is_clean() && measured.samples.totals.failed == 0;
+        Ok(measured)
+    }
+
+    fn count(&mut self, measured: &Measured) {
+        let times = measured.samples.totals.response.histogram();
+        self.blocks.push(Block::new(times, measured.per_second(&self.scenario)));
+        self.disturbed_count += usize::from(is_disturbed(&self.scenario, &measured.conditions));
+        self.bench_limits.extend(measured.conditions.bench_limit());
+    }
+
+    fn io_backend(&self) -> &'static str {
+        self.session.io_backend.map_or("?", IoBackend::name)
+    }
+}

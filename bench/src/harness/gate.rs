@@ -1,0 +1,216 @@
+//! Decides whether a run has passed, for the exit code that a CI job reads.
+
+use std::fmt;
+use std::process::ExitCode;
+use std::str::FromStr;
+
+use clap::Args;
+use corelog_rig::latency::{Latencies, show};
+use corelog_rig::report::thousands;
+use serde::{Deserialize, Serialize};
+
+use super::outcome::Outcome;
+
+/// The exit code of a command that could not do its work. Wrong options have it too.
+pub const EXIT_ERROR: u8 = 2;
+
+/// The result of several checks is the greatest of theirs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Status {
+    Passed,
+    Unknown,
+    Failed,
+}
+
+impl Status {
+    pub fn passed_if(has_passed: bool) -> Self {
+        if has_passed { Self::Passed } else { Self::Failed }
+    }
+}
+
+impl From<Status> for ExitCode {
+    fn from(status: Status) -> Self {
+        Self::from(match status {
+            Status::Passed => 0,
+            Status::Failed => 1,
+            Status::Unknown => 3,
+        })
+    }
+}
+
+/// A bound of response times, such as `p99 < 2ms`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Objective {
+    pub quantile: f64,
+    pub nanos: u64,
+}
+
+impl FromStr for Objective {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse = || {
+            let (percent, bound) = text.trim().strip_prefix('p')?.split_once('<')?;
+            let (number, unit) = bound.split_at(bound.find(char::is_alphabetic)?);
+            let unit = match unit {
+                "us" | "µs" => 1e3,
+                "ms" => 1e6,
+                "s" => 1e9,
+                _ => return None,
+            };
+            let percent: f64 = percent.trim().parse().ok()?;
+            let number: f64 = number.trim().parse().ok()?;
+            let is_valid = percent > 0.0 && percent < 100.0 && number > 0.0;
+            is_valid.then_some(Self { quantile: percent / 100.0, nanos: (number * unit) as u64 })
+        };
+        parse().ok_or_else(|| format!("`{text}` is no objective: write it as \"p99 < 2ms\""))
+    }
+}
+
+impl fmt::Display for Objective {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "p{} < {}", (self.quantile * 1e6).round() / 1e4, show(self.nanos))
+    }
+}
+
+#[derive(Args, Default)]
+pub struct Gate {
+    /// Bound of response times, such as "p99 < 5ms". May be repeated
+    #[arg(long = "objective", value_name = "BOUND")]
+    objectives: Vec<Objective>,
+}
+
+/// One condition of the gate, and its result.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Check {
+    pub status: Status,
+    pub sentence: String,
+}
+
+impl Check {
+    pub fn new(status: Status, finding: &str) -> Self {
+        let word = match status {
+            Status::Passed => "Passed",
+            Status::Unknown => "UNKNOWN",
+            Status::Failed => "FAILED",
+        };
+        Self { status, sentence: format!("{word}: {finding}.") }
+    }
+}
+
+impl Gate {
+    pub fn has_objectives(&self) -> bool {
+        !self.objectives.is_empty()
+    }
+
+    /// Refuses objectives that this kind of load cannot judge.
+    pub fn admit(&self, is_open_loop: bool) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            is_open_loop || self.objectives.is_empty(),
+            "--objective needs a rate: a closed loop has no response times"
+        );
+        Ok(())
+    }
+
+    /// The checks besides the verification, which every run has.
+    pub fn judge(&self, outcome: &Outcome, response: &Latencies) -> Vec<Check> {
+        let mut checks: Vec<_> =
+            self.objectives.iter().map(|objective| objective.judge(outcome, response)).collect();
+
+        // A planted fault may cost some records their answers, unless the run is a gate.
+        let failed = outcome.verdict.refused + outcome.verdict.open;
+        if failed > 0 && (outcome.scenario.faults.is_empty() || !checks.is_empty()) {
+            let finding =
+                format!("{} records were refused or got no answer", thousands(failed as f64));
+            checks.push(Check::new(Status::Failed, &finding));
+        }
+        checks
+    }
+}
+
+impl Objective {
+    fn judge(self, outcome: &Outcome, response: &Latencies) -> Check {
+        let reached = response.at(self.quantile);
+        let missed = format!("{self} is missed with {}", show(reached));
+
+        // The longest stop of the machine can be part of any response time.
+        let machine = &outcome.conditions;
+        let may_be_the_machine =
+            outcome.is_disturbed && reached < 2 * self.nanos + machine.jitter_max_ns;
+
+        if reached < self.nanos && outcome.figures.unsent == 0 {
+            let needed = (1.0 / (1.0 - self.quantile)).round();
+            if (response.count() as f64) < needed {
+                let finding = format!(
+                    "{self} needs at least {} records after the warm-up",
+                    thousands(needed)
+                );
+                return Check::new(Status::Unknown, &finding);
+            }
+            Check::new(Status::Passed, &format!("{self} is met with {}", show(reached)))
+        } else if machine.bench_limit().is_some() {
+            Check::new(Status::Unknown, &format!("{missed}, but the bench was at its limit"))
+        } else if outcome.figures.unsent > 0 {
+            Check::new(
+                Status::Failed,
+                &format!("{self} is missed, since the broker did not keep up"),
+            )
+        } else if may_be_the_machine {
+            Check::new(Status::Unknown, &format!("{missed}, but the machine was disturbed"))
+        } else {
+            Check::new(Status::Failed, &missed)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_rig::run::Machine;
+
+    use super::*;
+
+    #[test]
+    fn objective_is_parsed_and_shown() {
+        assert_eq!("p99 < 2ms".parse(), Ok(Objective { quantile: 0.99, nanos: 2_000_000 }));
+        assert_eq!("p99.9<250 µs".parse::<Objective>().unwrap().to_string(), "p99.9 < 250 µs");
+        for wrong in ["p99", "99 < 2ms", "p99 < 2", "p100 < 1s", "p50 < 3 hours"] {
+            assert!(wrong.parse::<Objective>().unwrap_err().contains("p99 < 2ms"), "{wrong}");
+        }
+    }
+
+    /// The status of `p99 < 5ms` for so many records with this response time.
+    fn status(count: usize, millis: u64, change: fn(&mut Outcome)) -> Status {
+        let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
+        let mut outcome = Outcome::read(stored.as_ref()).unwrap();
+        outcome.is_disturbed = false;
+        outcome.conditions = Machine::default();
+        change(&mut outcome);
+
+        let mut response = Latencies::default();
+        (0..count).for_each(|_| response.record_nanos(millis * 1_000_000));
+        let gate = Gate { objectives: vec!["p99 < 5ms".parse().unwrap()] };
+        outcome.checks = gate.judge(&outcome, &response);
+        outcome.status()
+    }
+
+    #[test]
+    fn refused_lost_and_unsent_records_fail_a_fast_run() {
+        assert_eq!(status(100, 1, |_| {}), Status::Passed);
+        assert_eq!(status(100, 1, |run| run.verdict.refused = 1), Status::Failed);
+        assert_eq!(status(100, 1, |run| run.verdict.is_clean = false), Status::Failed);
+        assert_eq!(status(100, 1, |run| run.figures.unsent = 1), Status::Failed);
+    }
+
+    #[test]
+    fn result_is_unknown_only_if_machine_bench_or_brevity_may_explain_it() {
+        assert_eq!(status(100, 6, |_| {}), Status::Failed);
+        assert_eq!(status(100, 6, |run| run.is_disturbed = true), Status::Unknown);
+        assert_eq!(status(100, 80, |run| run.is_disturbed = true), Status::Failed);
+        assert_eq!(
+            status(100, 80, |run| run.conditions.busiest_thread_percent = 99.0),
+            Status::Unknown
+        );
+        assert_eq!(status(99, 1, |_| {}), Status::Unknown);
+    }
+}

@@ -1,0 +1,168 @@
+//! One load from several machines. The benches share only a start time, and `merge` adds their results.
+//!
+//! Each bench has topics of its own, and reads its own records. So no latency is taken between two clocks.
+
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Args;
+use serde::{Deserialize, Serialize};
+
+use super::folder::Stored;
+use super::gate::{Check, Gate, Status};
+use super::results_folder;
+
+/// The options of `run` for a common load.
+#[derive(Args, Default)]
+#[command(next_help_heading = "Several machines")]
+pub struct Together {
+    /// Send the first record at this time: UTC as in 2027-01-31T12:00:00Z, or seconds since 1970
+    #[arg(long, value_name = "TIME", requires = "running", value_parser = parse_time)]
+    pub start_at: Option<SystemTime>,
+    /// This bench is one of so many, as in 2/3. Each sends the whole rate. `merge` then names a missing one
+    #[arg(long, value_name = "N/ALL", requires = "start_at")]
+    part: Option<Part>,
+}
+
+/// Marks a result as a part of a common load.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Membership {
+    start: String,
+    part: Option<Part>,
+    /// Tells a copy of this result from another result.
+    nonce: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct Part {
+    number: u16,
+    count: u16,
+}
+
+impl FromStr for Part {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let part = text.split_once('/').and_then(|(number, count)| {
+            Some(Self { number: number.parse().ok()?, count: count.parse().ok()? })
+        });
+        part.filter(|part| (1..=part.count).contains(&part.number))
+            .ok_or("write 2/3 for the second of three benches")
+    }
+}
+
+fn parse_time(text: &str) -> Result<SystemTime, humantime::TimestampError> {
+    match text.parse::<u32>() {
+        Ok(seconds) => Ok(UNIX_EPOCH + Duration::from_secs(seconds.into())),
+        Err(_) => humantime::parse_rfc3339_weak(text),
+    }
+}
+
+impl Together {
+    pub fn membership(&self) -> Option<Membership> {
+        let start = humantime::format_rfc3339(self.start_at?).to_string();
+        Some(Membership { start, part: self.part, nonce: corelog_rig::unix_nanos() })
+    }
+}
+
+#[derive(Args)]
+pub struct Arguments {
+    /// Folders of runs with the same load and the same --start-at
+    #[arg(required = true)]
+    results: Vec<PathBuf>,
+    #[command(flatten)]
+    gate: Gate,
+    /// Folder for the result (default: bench-results/merged)
+    #[arg(long)]
+    out: Option<PathBuf>,
+}
+
+pub fn run(arguments: &Arguments) -> Result<Status> {
+    let folders = &arguments.results;
+    let mut parts =
+        folders.iter().map(|folder| Stored::read(folder)).collect::<Result<Vec<_>>>()?;
+    check_parts(folders, &parts)?;
+
+    let has_failed =
+        |part: &Stored| part.outcome.checks.iter().any(|check| check.status != Status::Passed);
+    let failed_part =
+        parts.iter().position(has_failed).filter(|_| !arguments.gate.has_objectives());
+
+    let mut sum = parts.remove(0);
+    arguments.gate.admit(sum.outcome.is_open_loop)?;
+    for part in parts {
+        sum.samples.add(part.samples);
+        sum.outcome.add(part.outcome, &sum.samples);
+    }
+    sum.outcome.notes.push(format!(
+        "The sum of {} benches, each with topics of its own. Every time was taken on one clock. Only the curves \
+         over time assume that the clocks agree. The description of the machine is that of the first bench.",
+        folders.len()
+    ));
+    sum.outcome.checks = arguments.gate.judge(&sum.outcome, &sum.samples.totals.response);
+    if let Some(at) = failed_part {
+        let finding = format!(
+            "{} has not passed by itself: give `merge` an --objective",
+            folders[at].display()
+        );
+        sum.outcome.checks.push(Check::new(Status::Unknown, &finding));
+    }
+
+    sum.publish(&arguments.out.clone().unwrap_or_else(|| results_folder("merged")))?;
+    Ok(sum.outcome.status())
+}
+
+/// Names a folder that is foreign or repeated, or a part that is missing.
+fn check_parts(folders: &[PathBuf], parts: &[Stored]) -> Result<()> {
+    let mut known: Vec<(&Path, &Membership)> = Vec::new();
+    for (folder, Stored { outcome, .. }) in folders.iter().zip(parts) {
+        let name = folder.display();
+        let member = outcome.membership.as_ref().with_context(|| {
+            format!("{name} is no part of a common load: it has not run with --start-at")
+        })?;
+        known.push((folder, member));
+
+        let (first_folder, first) = known[0];
+        let foreign = format!("{name} does not belong to {}", first_folder.display());
+        let count_of = |member: &Membership| member.part.map(|part| part.count);
+        ensure!(
+            member.start == first.start,
+            "{foreign}: it began at {}, not at {}",
+            member.start,
+            first.start
+        );
+        ensure!(
+            outcome.fingerprint == parts[0].outcome.fingerprint,
+            "{foreign}: their scenario.toml differs, or one was interrupted"
+        );
+        ensure!(
+            outcome.about == parts[0].outcome.about,
+            "{foreign}: it has another driver, version or kind of cluster"
+        );
+        ensure!(
+            count_of(member) == count_of(first),
+            "{foreign}: its --part counts another number of benches"
+        );
+
+        let is_same = |other: &Membership| {
+            other.nonce == member.nonce || other.part.is_some() && other.part == member.part
+        };
+        if let Some((earlier, _)) =
+            known[..known.len() - 1].iter().find(|(_, other)| is_same(other))
+        {
+            bail!("{name} and {} are the same part: name each bench once", earlier.display());
+        }
+    }
+
+    let numbered: Vec<_> = known.iter().filter_map(|(_, member)| member.part).collect();
+    let count = numbered.first().map_or(0, |part| part.count);
+    for number in 1..=count {
+        ensure!(
+            numbered.contains(&Part { number, count }),
+            "the folder of --part {number}/{count} is missing"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,59 @@
+//! The command `compare`. The tests of the rig's `verdict` judge its statistics.
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use crate::machine;
+use crate::support::{bench, exits, fails, measuring, result, succeeds, words};
+
+/// Two recorded runs of 12 s at 300 records a second. In the second one the broker was frozen for 1 s.
+/// They keep only the samples that a comparison reads.
+const CALM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/calm");
+const FROZEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/frozen");
+
+#[test]
+fn recorded_run_with_one_frozen_second_is_worse() {
+    let folder = tempfile::tempdir().unwrap();
+    for (a, b, code, conclusion) in [
+        (CALM, FROZEN, 1, "B is worse: its response time p99"),
+        (FROZEN, CALM, 0, "B is better: its response time p99"),
+        (FROZEN, FROZEN, 0, "No difference"),
+    ] {
+        let printed = exits(code, &mut measuring(&["compare", a, b], folder.path()));
+        assert!(printed.contains(conclusion), "{printed}");
+    }
+    fails(bench(&["compare", CALM, "nowhere"]), "nowhere is no folder of a result");
+}
+
+/// The verdict depends on the machine. That it agrees with the exit code does not.
+fn compare(arguments: &[&str], out: &Path) {
+    let output = measuring(arguments, out).output().unwrap();
+    let json = std::fs::read(out.join("compare.json")).unwrap_or_else(|_| panic!("{output:?}"));
+    let report: Value = serde_json::from_slice(&json).unwrap();
+    let code = match report["verdict"].as_str().unwrap() {
+        "worse" => 1,
+        "unknown" => 3,
+        _ => 0,
+    };
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+}
+
+#[test]
+fn stored_run_is_repeated_with_its_trace_and_its_fault() {
+    let Some((_machine, folder)) = machine::shared() else { return };
+    let first = folder.path().join("first");
+    succeeds(&mut measuring(&words("run replayed-trace --scale 0.25 --freeze-at 0.5"), &first));
+    compare(&["compare", first.to_str().unwrap()], folder.path());
+
+    let [before, now] = [first, folder.path().join("repeated")].map(|run| result(&run));
+    assert_eq!(before["scenario"], now["scenario"]);
+    assert_eq!(before["fingerprint"], now["fingerprint"]);
+    assert_eq!(before["figures"]["due"], now["figures"]["due"]);
+}
+
+#[test]
+fn two_brokers_are_measured_in_turns() {
+    let Some((_machine, folder)) = machine::shared() else { return };
+    compare(&words("compare own own --rounds 3 --seconds 0.2"), folder.path());
+}
