@@ -68,8 +68,7 @@ impl DiskSpace {
             self.samples.clear();
         } else if self.samples.last().is_none_or(|(at, _)| now - *at >= GROWTH_PERIOD) {
             self.samples.drain(..self.samples.len().saturating_sub(1));
-            // The growth needs only the sum of live and dead bytes, so no partition has to be looked at.
-            let sample = self.directories_with(cx, lanes, |lane| lane.log().space_with(0));
+            let sample = self.directories(cx, lanes);
             self.samples.push((now, sample));
         }
     }
@@ -159,15 +158,24 @@ impl DiskSpace {
                 });
             }
             if let Some((since, before)) = self.samples.first() {
-                let used = |space: &DirectorySpace| i128::from(space.live + space.dead);
+                let grown_bytes = lasting_growth(&before[at], &sum, self.is_cleaner_paused);
                 let ms = (cx.now.monotonic - *since).as_millis().max(1_000);
-                sum.growth_per_hour =
-                    ((used(&sum) - used(&before[at])) * 3_600_000 / i128::from(ms)) as i64;
+                sum.growth_per_hour = (grown_bytes * 3_600_000 / i128::from(ms)) as i64;
             }
             sum
         };
         (0..usize::from(cx.config.directories)).map(directory).collect()
     }
+}
+
+/// The part of a directory's growth that the cleaner will not give back, in bytes.
+fn lasting_growth(before: &DirectorySpace, now: &DirectorySpace, is_cleaner_paused: bool) -> i128 {
+    let live = i128::from(now.live) - i128::from(before.live);
+    let dead = i128::from(now.dead) - i128::from(before.dead);
+
+    // The cleaner rewrites segments that are at most half alive (I16). A trickle of records makes such segments, since each
+    // commit is padded to a block.
+    if dead >= live && !is_cleaner_paused { live } else { live + dead }
 }
 
 /// `None` if the topic has no data on this shard.
@@ -178,4 +186,20 @@ fn topic_space(lanes: &Lanes, topic: &Topic) -> Option<TopicSpace> {
     let (live, dead) =
         here.fold((0, 0), |(live, dead), bytes| (live + bytes.live, dead + bytes.dead));
     (live + dead > 0).then_some(TopicSpace { topic: topic.id, live, dead })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn padding_counts_as_growth_only_if_the_cleaner_will_leave_it() {
+        let empty = DirectorySpace::default();
+        let growth = |live, dead, is_paused| {
+            lasting_growth(&empty, &DirectorySpace { live, dead, ..empty }, is_paused)
+        };
+        assert_eq!(growth(257, 20_000, false), 257);
+        assert_eq!(growth(257, 20_000, true), 20_257);
+        assert_eq!(growth(3_000, 1_000, false), 4_000);
+    }
 }
