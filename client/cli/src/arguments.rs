@@ -18,6 +18,8 @@ Examples:
   corelog consume orders --follow             print all records, and wait for more
   corelog cluster status                      show the problems of the cluster";
 
+const COMMON: &str = "Options of all commands";
+
 /// Command-line client for Corelog: topics, records, and cluster operations.
 #[derive(Parser, Debug)]
 #[command(name = "corelog", version)]
@@ -25,19 +27,19 @@ Examples:
 pub struct Arguments {
     /// Addresses of one or more brokers of the cluster, separated by commas. Default: those of the profile, or else
     /// 127.0.0.1:7420.
-    #[arg(long, global = true, value_name = "HOST:PORT,...", env = "CORELOG_BROKER")]
+    #[arg(long, global = true, help_heading = COMMON, value_name = "HOST:PORT,...", env = "CORELOG_BROKER")]
     pub broker: Option<String>,
     /// File with the addresses of a secured cluster and a user's credentials, from `corelogd init` or `corelog user add`.
-    #[arg(long, global = true, value_name = "FILE", env = "CORELOG_PROFILE")]
+    #[arg(long, global = true, help_heading = COMMON, value_name = "FILE", env = "CORELOG_PROFILE")]
     pub profile: Option<PathBuf>,
     /// Act as superuser with this cluster key, and not as the profile's user: after a lost password, or without a quorum.
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, global = true, help_heading = COMMON, value_name = "FILE")]
     pub cluster_key: Option<PathBuf>,
     /// Print JSON instead of text.
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = COMMON)]
     pub json: bool,
     /// Maximum time for one answer, as in 500ms, 10s or 1m. Default 10s, and 30s for storing a record.
-    #[arg(long, global = true, value_name = "TIME", value_parser = span)]
+    #[arg(long, global = true, help_heading = COMMON, value_name = "TIME", value_parser = span)]
     pub timeout: Option<Duration>,
     #[command(subcommand)]
     pub command: Command,

@@ -14,7 +14,7 @@ use crate::output::{Output, lines, table_of};
 pub struct Guarded<C: Args> {
     #[command(flatten)]
     change: C,
-    /// Show what would be destroyed, without changing anything.
+    /// Show what would happen, without changing anything.
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]
@@ -31,7 +31,7 @@ impl<C: Args> Deref for Guarded<C> {
 
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Yes {
-    /// Destroy data without asking for confirmation. Needed for that without a terminal.
+    /// Do not ask for confirmation. Without a terminal, a change that destroys data needs this.
     #[arg(long)]
     yes: bool,
 }
