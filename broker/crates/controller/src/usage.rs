@@ -150,7 +150,9 @@ impl Usage {
         let is_movable = |id: LaneId| {
             let is_free =
                 |lane: &LaneRecord| lane.disk_move.is_none() && lane.replica(broker.id).is_some();
-            state.lane(id).is_some_and(is_free) && self.replica(id, broker.id).is_some()
+            // The move of a failed replica starts it empty, and its files may be the last with some records.
+            let is_intact = self.replica(id, broker.id).is_some_and(|files| !files.is_damaged);
+            state.lane(id).is_some_and(is_free) && is_intact
         };
         disks.0.iter_mut().for_each(|disk| disk.replicas.retain(|(lane, _)| is_movable(*lane)));
 
