@@ -175,6 +175,12 @@ impl<T> Producer<T> {
             cx.describe_topic(topic);
             return Ok(Sendable::Anywhere);
         }
+        // Lingering batches must not fill the budget while the connections are idle.
+        if !self.lingering.is_empty() && self.memory_used > cx.config.producer.memory_bytes_max / 2
+        {
+            self.end_all_lingers(cx);
+            return Ok(Sendable::Anywhere);
+        }
         // A new batch sets timers, and so may any record with a deadline or under an objective.
         let keeps_timers = appended == Appended::ToOpenBatch
             && !timing.has_own_deadline
@@ -317,7 +323,10 @@ impl<T> Producer<T> {
         let id = self.next_batch;
         // Leaves an id for each record, in case the batch must be split.
         self.next_batch += u64::from(RECORDS_PER_BATCH);
-        let ProducerConfig { linger_nanos, gather_nanos, .. } = cx.config.producer;
+        let ProducerConfig { linger_nanos, gather_nanos, delivery_nanos_max, .. } =
+            cx.config.producer;
+        // A record must not time out while it lingers.
+        let linger_nanos = linger_nanos.min(delivery_nanos_max / 2);
         let linger_until = cx.now.after(linger_nanos);
         let gather_until = cx.now.after(gather_nanos);
         let bytes = builder.batch.len_bytes() + BATCH_OVERHEAD_BYTES + size_of::<T>();
@@ -548,6 +557,15 @@ impl<T> Producer<T> {
         batch.state = BatchState::Sent { end };
         queue.in_flight.push_back(batch);
         effects.push(Effect::Send { link: link.id, bytes });
+    }
+
+    fn end_all_lingers(&mut self, cx: &mut Context) {
+        while let Some((_, at, _)) = self.lingering.pop_front() {
+            if let Some(batch) = self.queues[at].waiting.back_mut() {
+                batch.linger_until = cx.now;
+                self.wake_queue(cx, at);
+            }
+        }
     }
 
     /// Closes all open batches, so that they are sent at once, and returns the flush that waits for them.

@@ -152,6 +152,26 @@ fn flush_before_the_topic_is_known_skips_the_linger() {
 }
 
 #[test]
+fn linger_ends_before_the_budget_or_the_delivery_time_does() {
+    for (value_bytes, wait_ms) in [(6_000, 0), (1, 500)] {
+        let mut config = config();
+        config.producer.linger_nanos = 60_000_000_000;
+        config.producer.delivery_nanos_max = 1_000_000_000;
+        config.producer.memory_bytes_max = 10_000;
+        let mut scene = Scene::new(config);
+        scene.produce("r", 0);
+        let requests = scene.handshake();
+        scene.answer(&requests[0], &TopicDescribeReply { topic: topic("t", &[0]) });
+        assert!(scene.requests().is_empty());
+
+        scene.produce(&"r".repeat(value_bytes), 1);
+        scene.later(wait_ms);
+        scene.tick();
+        assert_eq!(scene.requests().len(), 1);
+    }
+}
+
+#[test]
 fn full_batch_leaves_before_its_linger_ends() {
     let mut config = config();
     config.producer.linger_nanos = 1_000_000_000;

@@ -109,8 +109,8 @@ fn reassignments_and_moves_between_disks_violate_no_invariant() {
 
 #[test]
 fn erasure_that_skips_reused_files_is_caught() {
-    // Few runs erase a topic whose bytes lie only in a reused file. Seed 272 is one of them.
-    assert!(seeds_until_caught(Bug::ErasureSkipsReusedFiles, 1, 272, 150).is_some());
+    // Few runs erase a topic whose bytes lie only in a reused file. Seed 554 is one of them.
+    assert!(seeds_until_caught(Bug::ErasureSkipsReusedFiles, 1, 554, 150).is_some());
 }
 
 #[test]
