@@ -13,6 +13,8 @@ use crate::lanes::lane::Lane;
 
 /// Time that a producer may wait for a former leader to answer. librdkafka's `socket.timeout.ms` is a minute.
 const GAP_RETRY_WINDOW: Nanos = Nanos::from_secs(75);
+/// The same for a producer that the lane does not know. It is short, since a forgotten producer waits in vain.
+const FIRST_BATCH_WINDOW: Nanos = Nanos::from_secs(5);
 
 const GAP_AFTER_LEADER_CHANGE: Refusal = Refusal {
     message: "an earlier batch of this producer has not reached the new leader: send both again; nothing was appended",
@@ -61,10 +63,14 @@ pub(super) fn kafka_refusal(
 
     // The missing batch may be with the former leader. Told of a gap, librdkafka would raise its epoch, and repeat its
     // unanswered batches. Behind an unconfirmed batch, the connection's `Unconfirmed::awaits_retry` picks the error.
-    if result == DedupResult::Gap {
-        let is_leader_new = lane
-            .leader()
-            .is_some_and(|leader| cx.now.monotonic < leader.appointed_at() + GAP_RETRY_WINDOW);
+    let may_lack_first = result == DedupResult::Unknown
+        && batch.sequence != 0
+        && !new.checked.is_transactional
+        && lane.is_replicated();
+    if result == DedupResult::Gap || may_lack_first {
+        let window = if may_lack_first { FIRST_BATCH_WINDOW } else { GAP_RETRY_WINDOW };
+        let is_leader_new =
+            lane.leader().is_some_and(|leader| cx.now.monotonic < leader.appointed_at() + window);
         return (is_leader_new && !follows_unconfirmed).then_some(GAP_AFTER_LEADER_CHANGE);
     }
 

@@ -438,7 +438,8 @@ fn queue_delivers_a_record_with_300_000_headers() {
 fn largest_batch_reaches_followers_consumers_and_queues_and_its_retry_is_known_after_a_failover() {
     let second = Nanos::from_secs(1);
     let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.lanes_per_shard = 1);
-    cluster.pass(Nanos::from_secs(3));
+    // A new leader would first wait for the earlier batches of this producer.
+    cluster.pass(Nanos::from_secs(8));
     let limit = BODY_BYTES_HARD.to_string();
     let places =
         created(&cluster.call(0, &creation(3, &[("max.message.bytes", &limit)]), second)).places;

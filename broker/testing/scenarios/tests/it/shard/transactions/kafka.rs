@@ -367,8 +367,8 @@ fn gap_is_retriable_while_the_leader_is_new() {
     let mut kafka = Kafka::new();
     let send = |kafka: &mut Kafka, sequence| kafka.send_batch(&batch_of((7, 0, sequence), "x", 1));
     let (stored, try_again) = (KafkaError::NONE, KafkaError::NOT_ENOUGH_REPLICAS);
-    let errors = [0, 2, 2, 1, 2].map(|sequence| send(&mut kafka, sequence));
-    assert_eq!(errors, [stored, try_again, try_again, stored, stored]);
+    let errors = [1, 0, 2, 2, 1, 2].map(|sequence| send(&mut kafka, sequence));
+    assert_eq!(errors, [try_again, stored, try_again, try_again, stored, stored]);
 
     kafka.scene.pass(Nanos::from_secs(75));
     assert_eq!(send(&mut kafka, 4), KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER);
