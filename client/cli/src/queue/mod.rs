@@ -134,13 +134,15 @@ fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<
     let (client, config, failure) =
         (context.connect()?, command.name.config(), of_queue(&command.name));
     ensure_queue(&context.admin(&client), &config).map_err(&failure)?;
-    let (mut worker, mut left) = (client.queue(config).map_err(&failure)?, command.count);
+    let (mut worker, mut left) = (client.queue(config.clone()).map_err(&failure)?, command.count);
     let mut answers = Vec::new();
     while left > 0 {
         let jobs = worker
             .recv_batch_blocking(left, command.wait.max(WAIT_MIN))
             .map_err(|it| failure(it.error))?;
         if jobs.is_empty() {
+            // A worker waits through an outage. A script must not take that for an empty queue.
+            context.admin(&client).list_queues(&config.topic).map_err(&failure)?;
             break;
         }
         left -= jobs.len();
