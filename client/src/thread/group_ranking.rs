@@ -96,8 +96,8 @@ struct Lookups {
 
 impl AsyncAdmin {
     /// Looks up the lag of these groups, and sorts them: stuck groups first, then those with a lag of unknown age,
-    /// then by lag in seconds, then by lag in
-    /// records. Groups whose lag is unknown come before those without a lag.
+    /// then by lag in seconds, then by lag in records.
+    /// Groups whose lag is unknown come before those without a lag.
     ///
     /// No further request is sent after `time_max`. The lag of the remaining groups is then unknown.
     ///
@@ -198,5 +198,21 @@ impl Lookups {
             *sum = sum.and(of_partition);
         }
         Some(topics)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lag_of_unknown_age_ranks_above_a_known_one() {
+        let urgency = |lag| {
+            let topics = Some(BTreeMap::from([("orders".to_owned(), lag)]));
+            RankedGroup { group: GroupSummary::default(), topics }.urgency()
+        };
+        let known = Lag { records: 9, time: Duration::from_secs(60), ..Lag::default() };
+        let unknown = Lag { records: 1, has_unknown_time: true, ..Lag::default() };
+        assert!(urgency(unknown) > urgency(known));
     }
 }

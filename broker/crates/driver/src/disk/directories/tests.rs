@@ -272,3 +272,11 @@ fn directory_with_data_but_no_identity_is_refused() {
     let error = start_as(&paths, 0).expect_err("refused");
     assert_eq!(error.reason(), FatalReason::ForeignDirectory);
 }
+
+#[test]
+fn unreadable_directory_is_named_and_no_thread_limit_is_blamed() {
+    let directories = numbered(&["/dev/null/data".into()]);
+    let started = crate::disk::file_watch::start(&directories, Vec::new());
+    let error = started.map(drop).expect_err("no directory").to_string();
+    assert!(error.contains("/dev/null/data") && !error.contains("ulimit"), "{error}");
+}

@@ -439,6 +439,15 @@ fn configs_of_brokers_and_groups_are_read_only() {
 }
 
 #[test]
+fn cluster_of_one_broker_accepts_three_replicas_as_a_lone_broker_does() {
+    let mut cluster = Cluster::with(&[1], listen);
+    cluster.pass(Nanos::from_secs(3));
+    let client = send(cluster.world(0), &creation(vec![new_topic("three", 1, 3, &[])]));
+    cluster.pass(Nanos::from_secs(1));
+    assert_eq!(take::<CreateTopicsRequest>(cluster.world(0), client).topics[0].error_code, OK);
+}
+
+#[test]
 fn cluster_refuses_more_replicas_than_it_has_and_outlasts_the_loss_of_its_controller() {
     let mut cluster = Cluster::with(&[1, 1, 1], listen);
     cluster.pass(Nanos::from_secs(3));
