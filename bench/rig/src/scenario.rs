@@ -80,7 +80,7 @@ pub struct Messages {
 pub enum Payload {
     /// The values are consecutive pieces of this file.
     File { file: String },
-    /// So many different values, each with this share of random bytes, and zeros behind them.
+    /// The run sends `variants` values. Each begins with a share of random bytes, and ends in zeros.
     Mixed { random_share: f64, variants: u32 },
 }
 

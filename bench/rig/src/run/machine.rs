@@ -14,7 +14,7 @@ use crate::scenario::Bounds;
 /// The kernel's threads and interrupts work for the run too, but are booked to no process. This estimate
 /// is their share beside that of the processes.
 const KERNEL_SHARE: f64 = 0.25;
-/// From this use of its processors on, a run delays its own threads.
+/// A run that uses this much of its processors delays its own threads.
 const OWN_DELAY_PERCENT: f64 = 25.0;
 const SATURATED_PERCENT: f64 = 90.0;
 

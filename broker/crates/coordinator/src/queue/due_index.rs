@@ -28,7 +28,7 @@ pub struct Indexed {
 
 #[derive(Debug, Default)]
 pub struct DueIndex {
-    /// By their first offsets. No zone is empty.
+    /// The zones by their first offsets. No zone is empty.
     zones: BTreeMap<Offset, Zone>,
     /// The lowest rank of each zone.
     firsts: BTreeSet<Rank>,

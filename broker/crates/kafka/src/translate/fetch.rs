@@ -72,7 +72,7 @@ pub(super) struct Round {
     pub kind: FetchRound,
     pub partitions: Vec<FetchPartition>,
     pub bytes_max: u32,
-    /// With a wait it is a long poll.
+    /// A round with a wait is a long poll.
     pub wait_max_ms: u32,
 }
 

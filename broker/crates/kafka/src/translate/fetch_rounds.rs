@@ -52,7 +52,7 @@ pub(super) async fn fill_response(
         let count_before = filling.batch_count;
         filling.add(found, read(broker, request, round).await);
 
-        // Of a round's results, only the list of its batches stays.
+        // The response keeps only the list of a round's batches.
         broker.hold_only(held_bytes + filling.batch_count * size_of::<Piece>());
         filling.keep_unfinished(request, found);
         if filling.batch_count == count_before {

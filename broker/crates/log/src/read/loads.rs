@@ -19,7 +19,7 @@ const REFILL_BYTES_MIN: usize = 512 << 10;
 const AHEAD_FETCHES: usize = 8;
 const AHEAD_BYTES_MIN: usize = 2 * REFILL_BYTES_MIN;
 const AHEAD_BYTES_MAX: usize = 2 * GATHER_BYTES_MAX;
-/// Loads of one log, and those of them with a gather in flight. A new load is compared with all others.
+/// Limits of a log's loads, and of its running loads. A new load is compared with each known load.
 const LOADS_MAX: usize = 128;
 const RUNNING_MAX: usize = 16;
 /// Fetched batches beyond so many bytes give their buffers to the next gather. New buffers would cost page faults.
@@ -78,7 +78,8 @@ impl Supply {
         if is_due { bytes } else { 0 }
     }
 
-    /// Each partition may have one fetch in stock, or its share of `target_bytes`. So one that is far behind leaves room to others.
+    /// Each partition may have one fetch in stock, or its share of `target_bytes`.
+    /// So a lagging partition cannot fill the whole load.
     fn into_progress(mut self, target_bytes: usize) -> Vec<PartitionProgress> {
         let share = target_bytes / self.partitions.len().max(1);
 
@@ -126,7 +127,7 @@ impl Reads {
         self.loads.iter().map(Load::bytes_left).sum()
     }
 
-    /// Starts the gathers of the loads that have waited longest. A load waits only while others have gathers in flight.
+    /// Starts the gathers of the loads that have waited longest. A load waits only while other loads have gathers in flight.
     pub(super) fn run_loads(&mut self, cx: &mut ReadContext<'_, '_>) {
         let read_bytes_max = cx.common.config.read_bytes_max;
         let bytes_max = (read_bytes_max / 4).clamp(1, GATHER_BYTES_MAX);

@@ -22,7 +22,8 @@ use crate::format::pages::Points;
 
 /// A plan takes no further point once it has this many bytes of the file. That bounds the time of one read.
 const FILE_BYTES_MAX: u64 = 16 << 20;
-/// Partitions that are further ahead of a full one do not wait for it. So one that is far behind holds up no others.
+/// A full partition stops only the partitions within this distance. So a lagging partition does not
+/// stop a whole fetch.
 pub const TOGETHER_BYTES: u64 = 32 << 20;
 
 /// The batches that a read wants of one partition, in one segment.
@@ -56,7 +57,7 @@ pub struct Limits {
 /// Why a plan takes no further point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Stop {
-    /// It has reached its own limits.
+    /// The plan has reached its limit of wanted bytes, or of file bytes.
     #[default]
     Full,
     /// Each partition has ended, is full, or waits at a barrier. `barrier` is the position of the last one, or 0.
@@ -93,7 +94,7 @@ struct Next {
 }
 
 impl Limits {
-    /// For the read of a single partition.
+    /// Returns the limits for a read of a single partition.
     pub fn of(bytes_max: u32) -> Self {
         Self { bytes_max, keeps_together: false, barrier: 0 }
     }

@@ -68,7 +68,7 @@ struct Scene {
     world: World,
     client: Client,
     partition: PartitionId,
-    /// By offset.
+    /// The due time of each job, by offset.
     due_times: Vec<i64>,
     /// Due time and offset of each delivery.
     delivered: Vec<(i64, u64)>,
@@ -243,7 +243,7 @@ fn each_new_leader_reads_the_jobs_once_more_at_most() {
 }
 
 #[test]
-#[ignore = "needs 3 GB of memory"]
+#[ignore = "needs 3 GB of memory: .ci/long queues"]
 fn two_gigabytes_of_jobs_are_read_three_times_at_most_and_once_for_a_new_leader() {
     assert!(reads_per_job(FULL, 0) <= 3.0);
     assert!(reads_per_job(Backlog { span_ms: 1, ..FULL }, 0) <= 3.0);
@@ -272,7 +272,7 @@ fn queue_with_reminders_reads_only_those_that_fall_due() {
 }
 
 #[test]
-#[ignore = "needs 1 GB of memory"]
+#[ignore = "needs 1 GB of memory: .ci/long queues"]
 fn queue_with_400_megabytes_of_reminders_reads_only_those_that_fall_due() {
     assert_reads_follow_due_jobs(Backlog { jobs: 5_000, ..FULL });
 }
@@ -300,7 +300,7 @@ fn sixteenth_of_a_million_jobs_fits_a_sixteenth_of_the_default_budget() {
 }
 
 #[test]
-#[ignore = "takes long"]
+#[ignore = "takes long: .ci/long queues"]
 fn million_jobs_fit_the_default_budget() {
     assert_jobs_fit(1_000_000, FULL.memory_bytes);
 }
