@@ -10,12 +10,11 @@ use corelog_rig::latency::show;
 use corelog_rig::report::{Table, thousands};
 use corelog_rig::run::Measured;
 use corelog_rig::scenario::Scenario;
-use corelog_rig::schedule::Plan;
 use serde::{Deserialize, Serialize};
 
 use super::gate::{Objective, Status};
 use super::outcome::Outcome;
-use super::scenario::LoadOptions;
+use super::scenario::{LoadOptions, at_rate};
 use super::target::{Session, Target};
 use super::{floors, folder, page, results_folder, stem};
 
@@ -187,14 +186,6 @@ fn bisect(
         }
     }
     Ok(Some(good))
-}
-
-fn at_rate(scenario: &Scenario, per_second: f64) -> Scenario {
-    let schedule = match scenario.schedule {
-        Plan::Poisson { .. } => Plan::Poisson { per_second },
-        _ => Plan::Constant { per_second },
-    };
-    Scenario { schedule, ..scenario.clone() }
 }
 
 fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Objective) -> Trial {

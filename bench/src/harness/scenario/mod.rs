@@ -5,5 +5,5 @@ mod options;
 mod read;
 pub mod shipped;
 
-pub use options::{LoadOptions, parse_pair};
+pub use options::{LoadOptions, at_rate, parse_pair};
 pub use read::{load_files, read};

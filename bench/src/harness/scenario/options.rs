@@ -101,10 +101,7 @@ impl LoadOptions {
             scenario.as_trial(self.duration.map_or(default_seconds, |time| time.as_secs_f64()));
         replace(&mut trial.warm_up_seconds, self.warm_up.map(|time| time.as_secs_f64()));
 
-        trial.schedule = match trial.schedule {
-            Plan::Poisson { .. } => Plan::Poisson { per_second },
-            _ => Plan::Constant { per_second },
-        };
+        trial = at_rate(&trial, per_second);
         trial.title = title(&trial, "at rising rates");
         trial.check()?;
         Ok(trial)
@@ -174,6 +171,15 @@ impl LoadOptions {
         );
         replace(&mut broker.count, self.brokers);
     }
+}
+
+/// The same load at a steady rate. Random arrivals stay random.
+pub fn at_rate(scenario: &Scenario, per_second: f64) -> Scenario {
+    let schedule = match scenario.schedule {
+        Plan::Poisson { .. } => Plan::Poisson { per_second },
+        _ => Plan::Constant { per_second },
+    };
+    Scenario { schedule, ..scenario.clone() }
 }
 
 pub fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
