@@ -21,7 +21,12 @@ pub const LANE_POINT_EVERY_BYTES: u64 = 32 << 10;
 /// The points of one page, in the order of the file.
 #[derive(Debug)]
 pub enum Points<'a> {
-    Decoded(Cow<'a, [IndexPoint]>),
+    Decoded(&'a [IndexPoint]),
+    /// The active segment has the points of all partitions in one list. `numbers` are indexes into it.
+    Listed {
+        all: &'a [IndexPoint],
+        numbers: &'a [u32],
+    },
     Stored(&'a [[u8; POINT_BYTES]]),
 }
 
@@ -34,6 +39,7 @@ impl<'a> Points<'a> {
     pub fn get(&self, at: usize) -> Option<IndexPoint> {
         match self {
             Self::Decoded(points) => points.get(at).copied(),
+            Self::Listed { all, numbers } => numbers.get(at).map(|number| all[*number as usize]),
             Self::Stored(points) => points.get(at).map(decode_point),
         }
     }
@@ -42,6 +48,9 @@ impl<'a> Points<'a> {
     pub fn last_reached(&self, is_reached: impl Fn(&IndexPoint) -> bool) -> Option<usize> {
         let after = match self {
             Self::Decoded(points) => points.partition_point(is_reached),
+            Self::Listed { all, numbers } => {
+                numbers.partition_point(|number| is_reached(&all[*number as usize]))
+            }
             Self::Stored(points) => {
                 points.partition_point(|point| is_reached(&decode_point(point)))
             }
@@ -49,9 +58,14 @@ impl<'a> Points<'a> {
         after.checked_sub(1)
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = IndexPoint> {
+        (0..).map_while(|at| self.get(at))
+    }
+
     pub fn decoded(self) -> Cow<'a, [IndexPoint]> {
         match self {
-            Self::Decoded(points) => points,
+            Self::Decoded(points) => points.into(),
+            Self::Listed { .. } => self.iter().collect(),
             Self::Stored(points) => points.iter().map(decode_point).collect(),
         }
     }

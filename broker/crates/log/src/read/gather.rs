@@ -4,7 +4,6 @@
 //! load the missing index pages ─ plan ─ read the blocks, and sieve them ─ answer
 //! ```
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -185,9 +184,7 @@ impl Gather {
         let ReadableSegment { sequence, nonce, end_position, .. } = self.segment;
         let points_of = |(want, page): (&Want, &Option<Piece>)| match page {
             Some(page) => Points::of_page(cx.io.memory.piece(*page)),
-            None => {
-                Points::Decoded(points_in_memory(cx, sequence, want).unwrap_or(Cow::Borrowed(&[])))
-            }
+            None => points_in_memory(cx, sequence, want).unwrap_or(Points::Decoded(&[])),
         };
         let points: Vec<_> = self.wants.iter().zip(pages).map(points_of).collect();
         let plan = Plan::new(&self.wants, &points, self.limits, end_position);

@@ -1,6 +1,5 @@
 //! Finds the place on disk at which a read starts: the segment, and a point in its index.
 
-use std::borrow::Cow;
 use std::ops::Range;
 
 use corelog_base::io::disk::FileId;
@@ -79,23 +78,15 @@ pub fn locate_want(
     Ok((segment, want))
 }
 
-/// The points that a want needs, if the segment's index is in memory and lists every batch.
+/// The points of a want's partition, if the segment's index is in memory and lists every batch.
 pub fn points_in_memory<'a>(
     cx: &'a ReadContext<'_, '_>,
     sequence: u64,
     want: &Want,
-) -> Option<Cow<'a, [IndexPoint]>> {
+) -> Option<Points<'a>> {
     if let Some(active) = cx.segments.active().filter(|active| active.sequence == sequence) {
         let part = active.active_part(cx.partitions.get(want.partition)?)?;
-        let mut points = Vec::new();
-        for point in active.points_back(&part) {
-            points.push(point);
-            if point.offset <= want.offsets.start.0 {
-                break;
-            }
-        }
-        points.reverse();
-        return Some(points.into());
+        return Some(active.points().points_of(&part));
     }
 
     // With an incomplete index, only the LSNs that a walk sees can tell compaction from loss.
@@ -104,7 +95,7 @@ pub fn points_in_memory<'a>(
         .index
         .as_ref()
         .filter(|_| !matches!(sealed.index_location, IndexLocation::Incomplete))?;
-    Some(index.points_of(index.find(want.partition.0)?).into())
+    Some(Points::Decoded(index.points_of(index.find(want.partition.0)?)))
 }
 
 /// Finds the segment that has an offset which is not cached.
@@ -241,19 +232,18 @@ pub fn point_in_active(
     match target {
         Target::Partition(selection) => {
             let part = active.active_part(partitions.get(selection.partition())?)?;
-            // Most consumers are near the end.
+            let points = active.points().points_of(&part);
             let is_read = matches!(selection.question(), Question::Records { .. });
-            let near = active
-                .points_back(&part)
-                .find(|point| is_read && point.offset <= selection.wanted().0);
-            near.or_else(|| {
+            let reached =
+                points.last_reached(|point| is_read && point.offset <= selection.wanted().0);
+            reached.and_then(|at| points.get(at)).or_else(|| {
                 // A search by time may be for a batch that is not on the disk yet.
-                let mut points = active.points_of(&part);
+                let mut points: Vec<_> = points.iter().collect();
                 points.retain(|point| u64::from(point.position) < active.durable_position);
                 selection.start_point(&points)
             })
         }
-        Target::Lane(selection) => active.point_before(selection.from()),
+        Target::Lane(selection) => active.points().point_before(selection.from()),
         Target::Index(_) => None,
     }
 }

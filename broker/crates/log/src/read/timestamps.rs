@@ -115,9 +115,10 @@ impl Reads {
         let Some((segment, stretch)) = sealed().find(|(_, stretch)| filter.may_match(stretch))
         else {
             return match active.filter(|(_, _, stretch)| filter.may_match(stretch)) {
-                Some((active, part, _)) => {
-                    read_from(filter.skip_points(&active.points_of(&part), part.next_offset))
-                }
+                Some((active, part, _)) => read_from(
+                    filter
+                        .skip_points(&active.points().points_of(&part).decoded(), part.next_offset),
+                ),
                 None => Lookup::Found(None),
             };
         };

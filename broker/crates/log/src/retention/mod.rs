@@ -185,7 +185,7 @@ impl Retainer {
 
         if let Some(active) = segments.active()
             && let Some(part) = active.active_part(partition)
-            && let Some(start) = active.offset_with_bytes_behind(&part, kept)
+            && let Some(start) = active.points().offset_with_bytes_behind(&part, kept)
         {
             self.request(partition, Offset(start));
         }
@@ -239,7 +239,13 @@ impl Retainer {
         let active = segments.active()?;
         let part = active.active_part(partition)?;
         let end = PartEnd { offset: part.next_offset, lsn: Lsn(u64::MAX) };
-        self.expire_points(partition, &active.points_of(&part), end, cutoff, time);
+        self.expire_points(
+            partition,
+            &active.points().points_of(&part).decoded(),
+            end,
+            cutoff,
+            time,
+        );
         None
     }
 

@@ -33,8 +33,8 @@ pub struct ActivePart {
     pub bytes: u64,
     pub time_max: i64,
     pub timestamp_max: i64,
-    /// Latest point in the segment's list. Each point names the one before.
-    pub last_point: u32,
+    /// Start and length of the partition's list in the segment's index.
+    pub list_start: u32,
     pub points: u32,
     pub bytes_since_point: u64,
     /// Append time of the batch at the latest point.

@@ -19,6 +19,7 @@
 //!
 //! Read `segments` first.
 
+pub mod active_index;
 pub mod footer;
 pub mod manifest;
 pub mod part_reader;

@@ -11,6 +11,7 @@ use corelog_protocol::batch::highest_timestamp;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
+use super::active_index::ActiveIndex;
 use crate::format::footer::{IndexPartition, IndexPoint, SegmentIndex, Trailer};
 use crate::format::{COMMITS_START, footer, pages};
 use crate::state::epochs::Epochs;
@@ -29,15 +30,6 @@ const EXACT_POINTS_MAX: usize = 250_000;
 
 const _: () =
     assert!(SEGMENT_BYTES_MAX <= u32::MAX as usize / 2, "a point has a position of 32 bits");
-
-/// An index point that names the previous one of the same partition.
-#[derive(Clone, Copy, Debug)]
-struct ChainedPoint {
-    point: IndexPoint,
-    previous: u32,
-    /// Stored bytes of the partition in this segment, in front of the point.
-    bytes_before: u32,
-}
 
 /// The segment that takes commits.
 #[derive(Debug)]
@@ -60,7 +52,7 @@ pub struct ActiveSegment {
     pub replay_end: u64,
     /// See [`super::prepare::Prepared`].
     pub is_reserved: bool,
-    points: Vec<ChainedPoint>,
+    points: ActiveIndex,
     /// Indexes of the partitions that have batches in this segment.
     touched: Vec<u32>,
 }
@@ -108,7 +100,7 @@ impl ActiveSegment {
             epoch_last: 0,
             replay_end: 0,
             is_reserved: false,
-            points: Vec::new(),
+            points: ActiveIndex::default(),
             touched: Vec::new(),
         }
     }
@@ -125,7 +117,7 @@ impl ActiveSegment {
     }
 
     pub fn is_index_full(&self) -> bool {
-        self.points.len() >= POINTS_FULL
+        self.points.point_count() >= POINTS_FULL
     }
 
     /// Marks the [`ActivePart`]s of this segment. Those of the previous one become void without a
@@ -141,7 +133,7 @@ impl ActiveSegment {
 
     /// Upper bound of the footer's bytes after one more entry.
     pub fn footer_bound(&self, states: usize, epochs: usize) -> u64 {
-        let points = self.points.len() as u64 + 1;
+        let points = self.points.point_count() as u64 + 1;
         let lane_points = points.min(self.file_bytes / pages::LANE_POINT_EVERY_BYTES + 1);
         footer::bytes_bound(
             self.touched.len() as u64 + 1,
@@ -177,12 +169,11 @@ impl ActiveSegment {
 
         // A point has no block without a byte of its partition (I23). Points by time let retention move a log start
         // promptly, and points by distance bound the bytes in front of a wanted offset.
-        let needs_point = match self.points.get(state.last_point as usize).filter(|_| !is_first) {
+        let is_coarse = self.points.point_count() >= EXACT_POINTS_MAX;
+        let needs_point = match self.points.latest_mut(state) {
             None => true,
-            Some(_) if self.points.len() >= EXACT_POINTS_MAX => {
-                state.bytes_since_point >= POINT_EVERY_BYTES
-            }
-            Some(ChainedPoint { point, .. }) => {
+            Some(_) if is_coarse => state.bytes_since_point >= POINT_EVERY_BYTES,
+            Some(point) => {
                 let distance = entry.position - u64::from(point.position);
                 entry.position >= point.end() + BLOCK_BYTES as u64
                     || distance >= POINT_EVERY_BYTES
@@ -198,12 +189,9 @@ impl ActiveSegment {
                 time: entry.time,
                 timestamp_max: entry.timestamp_max,
             };
-            let previous = state.last_point;
-            state.last_point = self.points.len() as u32;
-            state.points += 1;
             state.bytes_since_point = 0;
             state.point_time = entry.time;
-            self.points.push(ChainedPoint { point, previous, bytes_before: state.bytes as u32 });
+            self.points.push(state, point);
         }
 
         // The batch extends the partition's part, and its latest point.
@@ -212,7 +200,7 @@ impl ActiveSegment {
         state.next_offset = entry.next;
         state.time_max = state.time_max.max(entry.time);
         state.timestamp_max = state.timestamp_max.max(entry.timestamp_max);
-        let point = &mut self.points[state.last_point as usize].point;
+        let point = self.points.latest_mut(state).expect("the first batch of a part gets a point");
         if needs_point || !is_planted(Bug::PointTooShort) {
             point.length = (entry.position + entry.bytes - u64::from(point.position)) as u32;
         }
@@ -220,36 +208,8 @@ impl ActiveSegment {
         point.timestamp_max = point.timestamp_max.max(entry.timestamp_max);
     }
 
-    /// Offset of the latest index point that is followed by at least `bytes` of this partition.
-    pub fn offset_with_bytes_behind(&self, state: &ActivePart, bytes: u64) -> Option<u64> {
-        let before_max = state.bytes.checked_sub(bytes)?;
-        // The first point has no bytes in front of it, so the walk ends there at the latest.
-        let mut chained = self.points.get(state.last_point as usize)?;
-        while u64::from(chained.bytes_before) > before_max {
-            chained = self.points.get(chained.previous as usize)?;
-        }
-        Some(chained.point.offset)
-    }
-
-    /// The points of a partition, latest first.
-    pub fn points_back(&self, state: &ActivePart) -> impl Iterator<Item = IndexPoint> {
-        let chain = std::iter::successors(self.points.get(state.last_point as usize), |chained| {
-            self.points.get(chained.previous as usize)
-        });
-        chain.take(state.points as usize).map(|chained| chained.point)
-    }
-
-    /// The points of a partition, in the order of offsets.
-    pub fn points_of(&self, state: &ActivePart) -> Vec<IndexPoint> {
-        let mut points: Vec<_> = self.points_back(state).collect();
-        points.reverse();
-        points
-    }
-
-    /// Latest point at or before an entry. A reader starts there to look for the entry.
-    pub fn point_before(&self, lsn: Lsn) -> Option<IndexPoint> {
-        let after = self.points.partition_point(|chained| chained.point.lsn <= lsn.0);
-        Some(self.points.get(after.checked_sub(1)?)?.point)
+    pub fn points(&self) -> &ActiveIndex {
+        &self.points
     }
 
     /// The index of the segment, if it ends at this LSN.
@@ -268,7 +228,7 @@ impl ActiveSegment {
             commits_end: self.position,
             replay_end: self.replay_end,
             partitions: Vec::with_capacity(self.touched.len()),
-            points: Vec::with_capacity(self.points.len()),
+            points: Vec::with_capacity(self.points.point_count()),
             states: partitions.states(),
             epochs: epochs.images(),
         };
@@ -278,8 +238,7 @@ impl ActiveSegment {
             let partition = &partitions.list[*at as usize];
             let state = partition.active;
             let point_first = index.points.len();
-            index.points.extend(self.points_back(&state));
-            index.points[point_first..].reverse();
+            index.points.extend(self.points.points_of(&state).iter());
             index.partitions.push(IndexPartition {
                 partition: partition.id.0,
                 point_first: point_first as u32,
@@ -319,7 +278,7 @@ impl ActiveSegment {
 /// Emptied lists of a sealed segment, which the next one reuses.
 #[derive(Debug, Default)]
 pub struct SparePoints {
-    points: Vec<ChainedPoint>,
+    points: ActiveIndex,
     touched: Vec<u32>,
 }
 

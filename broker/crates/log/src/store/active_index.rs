@@ -1,0 +1,82 @@
+//! The index points of the active segment, in the order of the file and by partition.
+//!
+//! Each partition has a list with the numbers of its points, so that a reader can search them.
+//! All lists share one vector, which the next segment reuses. So an append allocates nothing.
+//! A full list moves to the end of that vector, where it gets twice the room.
+
+use corelog_protocol::ids::Lsn;
+
+use crate::format::footer::IndexPoint;
+use crate::format::pages::Points;
+use crate::state::partitions::ActivePart;
+
+#[derive(Debug, Default)]
+pub struct ActiveIndex {
+    /// In the order of the file.
+    points: Vec<IndexPoint>,
+    /// For each point: the stored bytes of its partition in this segment, in front of the point.
+    bytes_before: Vec<u32>,
+    /// The lists of all partitions. With the room that they have left behind, that makes fewer
+    /// than four numbers for each point.
+    lists: Vec<u32>,
+}
+
+impl ActiveIndex {
+    pub fn point_count(&self) -> usize {
+        self.points.len()
+    }
+
+    /// Adds a point behind the batches that the part has so far.
+    pub fn push(&mut self, part: &mut ActivePart, point: IndexPoint) {
+        let count = part.points as usize;
+        let is_list_full = count == 0 || count.is_power_of_two();
+        if is_list_full {
+            let former_start = part.list_start as usize;
+            let start = self.lists.len();
+            self.lists.extend_from_within(former_start..former_start + count);
+            self.lists.resize(start + (2 * count).max(1), 0);
+            part.list_start = start as u32;
+        }
+
+        self.lists[part.list_start as usize + count] = self.points.len() as u32;
+        part.points += 1;
+        self.points.push(point);
+        self.bytes_before.push(part.bytes as u32);
+    }
+
+    fn list_of(&self, part: &ActivePart) -> &[u32] {
+        &self.lists[part.list_start as usize..][..part.points as usize]
+    }
+
+    /// The part's latest point, which further batches may extend.
+    pub fn latest_mut(&mut self, part: &ActivePart) -> Option<&mut IndexPoint> {
+        let number = *self.list_of(part).last()?;
+        Some(&mut self.points[number as usize])
+    }
+
+    /// The points of a partition, in the order of offsets.
+    pub fn points_of(&self, part: &ActivePart) -> Points<'_> {
+        Points::Listed { all: &self.points, numbers: self.list_of(part) }
+    }
+
+    /// Offset of the latest point that is followed by at least `bytes` of this partition.
+    pub fn offset_with_bytes_behind(&self, part: &ActivePart, bytes: u64) -> Option<u64> {
+        let before_max = part.bytes.checked_sub(bytes)?;
+        let list = self.list_of(part);
+        let after = list
+            .partition_point(|number| u64::from(self.bytes_before[*number as usize]) <= before_max);
+        Some(self.points[*list[..after].last()? as usize].offset)
+    }
+
+    /// Latest point at or before an entry. A reader starts there to look for the entry.
+    pub fn point_before(&self, lsn: Lsn) -> Option<IndexPoint> {
+        let after = self.points.partition_point(|point| point.lsn <= lsn.0);
+        self.points[..after].last().copied()
+    }
+
+    pub fn clear(&mut self) {
+        self.points.clear();
+        self.bytes_before.clear();
+        self.lists.clear();
+    }
+}
