@@ -86,8 +86,10 @@ impl Failed {
         self.retries.first_key_value().map(|((due, _), _)| *due)
     }
 
+    /// The record whose dead letter comes next. Records that cannot be read now go last.
     pub fn next_rejecting(&self) -> Option<Offset> {
-        self.rejecting.first().copied()
+        let reachable = self.rejecting.range(self.reachable_start..).next();
+        reachable.or(self.rejecting.first()).copied()
     }
 
     /// The first record of each list. Only these records are read from the log.

@@ -227,3 +227,24 @@ fn key_with_an_unreachable_record_holds_up_no_other_key() {
     }
     assert!(rig.drain().contains(&199));
 }
+
+#[test]
+fn dead_letter_of_a_new_record_passes_that_of_an_unreachable_one() {
+    let settings = QueueSettings { dead_letter_topic: "dead".into(), ..QueueSettings::default() };
+    let mut rig = Rig::new(settings);
+    rig.send(&[(None, 0)]);
+    assert_eq!(rig.lease(), Some((0, 1)));
+    rig.ack(0, rig.lease_id, AckAction::Reject);
+    rig.fail_over();
+
+    rig.queue.set_reachable_start(Offset(1));
+    rig.send(&[(None, 0)]);
+    assert_eq!(rig.lease(), Some((1, 1)));
+    rig.ack(1, rig.lease_id, AckAction::Reject);
+    while rig.step() {}
+    assert_eq!(rig.dead_letters, [1].into());
+
+    rig.queue.set_reachable_start(Offset(0));
+    while rig.step() {}
+    assert_eq!(rig.dead_letters, [0, 1].into());
+}
