@@ -18,7 +18,11 @@ use super::{READ_BYTES_MAX, WantedRead};
 const GAP_BYTES_MAX: usize = 32 << 10;
 
 /// The same for records whose places are known. A read of its own would waste about one block.
-const EXTENT_GAP_BYTES_MAX: u32 = 4 << 10;
+const EXTENT_GAP_BYTES_MAX: usize = 4 << 10;
+
+/// A queue makes one read at a time. More records than this would take seconds if each had its own
+/// read, and would come late. So their reads bridge the wider gaps too.
+const EXACT_READS_MAX: usize = 8_192;
 
 #[derive(Debug, Default)]
 pub struct Loads {
@@ -65,11 +69,14 @@ impl Loads {
 
     /// The positions in a segment of this record, and of the wanted ones that follow closely.
     fn extent_from(&self, from: Offset) -> Option<Range<u32>> {
+        let is_crowded = self.wanted.len() > EXACT_READS_MAX;
+        let gap_bytes_max = if is_crowded { GAP_BYTES_MAX } else { EXTENT_GAP_BYTES_MAX };
+
         let mut places = self.wanted.range(from..).map_while(|(_, record)| record.place);
         let mut extent = places.next()?.positions();
         for next in places.map(|place| place.positions()) {
             let gap_bytes = next.start.checked_sub(extent.end);
-            let is_near = gap_bytes.is_some_and(|bytes| bytes <= EXTENT_GAP_BYTES_MAX);
+            let is_near = gap_bytes.is_some_and(|bytes| bytes as usize <= gap_bytes_max);
             if !is_near || extent.len() >= READ_BYTES_MAX {
                 break;
             }
