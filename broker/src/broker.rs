@@ -36,9 +36,10 @@ impl Broker {
         }
 
         let monitor = Monitor::new(&config);
+        let housekeeping_cores = prepared.housekeeping_cores(&config);
 
         // The port opens first, so that probes get answers during the recovery.
-        let pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
+        let pin = HousekeepingPin::enter(&housekeeping_cores)?;
         let admin_port =
             AdminPort::open(&config, prepared.address(), Arc::clone(&monitor), prepared.keyring())?;
         // The driver must see all cores of the process.
@@ -52,7 +53,7 @@ impl Broker {
         }
         let driver = Driver::start(&config, prepared, monitor)?;
 
-        let _pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
+        let _pin = HousekeepingPin::enter(&housekeeping_cores)?;
         let audit_writer = driver.keyring().map(|keyring| {
             AuditWriter::start(config.cluster.broker_id(), driver.address(), keyring, audit)
         });

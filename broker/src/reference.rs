@@ -144,6 +144,10 @@ fn effect(key: ConfigKey) -> &'static str {
             "The most replicas that Kafka's port lists for a partition. It does not change the \
              number of copies."
         }
+        ConfigKey::POOL => {
+            "The [pool of reserved cores](../operating/pools.md) that serves the topic. It is set \
+             at the creation, also with Kafka's tools, and needs AlterConfigs on the cluster."
+        }
         ConfigKey::PROTECTED => {
             "With `true`, no client can delete the topic. Its records still expire, and can be \
              trimmed."

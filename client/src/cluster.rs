@@ -7,11 +7,14 @@
 pub use corelog_protocol::message::{
     BrokerStatus, ClusterStatusReply, DiskStatus, FailedPrecondition, Finding, HealingState,
     HealingStatus, HealthReply, LaneLoad, LaneStatus, Operation, Peer, ReplicaFiles, ReplicaStatus,
-    Severity,
+    Severity, TopicLoad,
 };
 pub use corelog_protocol::plan::{
     NoPlan, PlannedTransfer, Standing, bytes_left, plan_balance, plan_disk_drain,
     plan_move_of_only_copy, plan_removal, plan_replicas, planned_transfers, standing,
+};
+pub use corelog_protocol::pool::{
+    LaneClass, LanePurpose, Pool, PoolName, PoolNameError, ShardLayout,
 };
 
 pub use crate::thread::PlanProgress;

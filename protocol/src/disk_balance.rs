@@ -5,6 +5,7 @@
 //! is, so that empty ones are spread as well.
 
 use crate::ids::LaneId;
+use crate::pool::PoolName;
 
 /// Added to the size of each replica when fills are compared.
 const REPLICA_WEIGHT_BYTES: u64 = 64 << 20;
@@ -20,6 +21,8 @@ pub struct Disk {
     pub free_bytes: u64,
     /// The lane and the bytes of each replica on it.
     pub replicas: Vec<(LaneId, u64)>,
+    /// The pool for which the disk is reserved.
+    pub pool: Option<PoolName>,
 }
 
 impl Disk {
@@ -33,6 +36,15 @@ impl Disk {
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.lacks(0) > 0
+    }
+
+    /// How badly the disk suits a lane of this pool. Its own disk is best, and that of another pool is the last resort.
+    fn mismatch(&self, pool: Option<PoolName>) -> u8 {
+        match self.pool {
+            own if own == pool => 0,
+            None => 1,
+            Some(_) => 2,
+        }
     }
 
     /// The fill with one more replica of this size, or as it is. A fixed-point number with 40 fractional bits.
@@ -50,9 +62,38 @@ pub struct Disks(pub Vec<Disk>);
 
 impl Disks {
     /// The disk for a new replica of this size: the one that is least filled with it, if possible one where it fits.
+    /// The lane's pool goes before both, so that a full disk never spills into a reserved one, or out of it.
     #[must_use]
-    pub fn best_for(&self, bytes: u64) -> Option<&Disk> {
-        self.0.iter().min_by_key(|disk| (disk.lacks(bytes), disk.fill(Some(bytes))))
+    pub fn best_for(&self, pool: Option<PoolName>, bytes: u64) -> Option<&Disk> {
+        self.0
+            .iter()
+            .min_by_key(|disk| (disk.mismatch(pool), disk.lacks(bytes), disk.fill(Some(bytes))))
+    }
+
+    /// Whether a lane of this pool belongs on another of the disks.
+    #[must_use]
+    pub fn is_misplaced(&self, pool: Option<PoolName>, disk: &Disk) -> bool {
+        self.0.iter().any(|other| other.mismatch(pool) < disk.mismatch(pool))
+    }
+
+    /// The next move of a replica to the disk of its pool, or away from that of another pool.
+    #[must_use]
+    pub fn next_move_for_pools(
+        &self,
+        pool_of: impl Fn(LaneId) -> Option<PoolName>,
+    ) -> Option<(LaneId, u16)> {
+        for source in &self.0 {
+            for &(lane, bytes) in &source.replicas {
+                let pool = pool_of(lane);
+                if self.is_misplaced(pool, source)
+                    && let Some(target) = self.best_for(pool, bytes)
+                    && target.lacks(bytes) == 0
+                {
+                    return Some((lane, target.number));
+                }
+            }
+        }
+        None
     }
 
     /// The next move that evens the fills: a lane and its new disk. `None` if no move is worth it.
@@ -60,7 +101,11 @@ impl Disks {
     /// The target must stay a tenth below the source's present fill, so no move is undone by a later one. A full disk
     /// also gives a replica to any disk that is left with more free space. `is_source` selects the disks to relieve.
     #[must_use]
-    pub fn next_move(&self, is_source: impl Fn(&Disk) -> bool) -> Option<(LaneId, u16)> {
+    pub fn next_move(
+        &self,
+        is_source: impl Fn(&Disk) -> bool,
+        pool_of: impl Fn(LaneId) -> Option<PoolName>,
+    ) -> Option<(LaneId, u16)> {
         let mut sources: Vec<&Disk> = self.0.iter().filter(|disk| is_source(disk)).collect();
         sources.sort_by_key(|disk| std::cmp::Reverse((disk.is_full(), disk.fill(None))));
         sources.into_iter().find_map(|source| {
@@ -68,7 +113,7 @@ impl Disks {
             replicas.sort_by_key(|(lane, bytes)| (std::cmp::Reverse(*bytes), *lane));
             let fill = source.fill(None);
             replicas.into_iter().find_map(|(lane, bytes)| {
-                let target = self.best_for(bytes)?;
+                let target = self.best_for(pool_of(lane), bytes)?;
                 let is_even = 10 * target.fill(Some(bytes)) < 9 * fill;
                 let helps = target.lacks(bytes) == 0 && (is_even || source.is_full());
                 helps.then_some((lane, target.number))
@@ -102,6 +147,7 @@ mod tests {
         let disk = |(number, (free, sizes)): (u16, &(u64, &[u64]))| Disk {
             number,
             free_bytes: free * GIB,
+            pool: None,
             replicas: sizes.iter().map(|size| (lanes.next().unwrap(), size * GIB)).collect(),
         };
         Disks((0..).zip(layout).map(disk).collect())
@@ -110,7 +156,7 @@ mod tests {
     /// The number of replicas on each disk when no move is left.
     fn balanced(mut disks: Disks) -> Vec<usize> {
         for _ in 0..100 {
-            let Some((lane, to)) = disks.next_move(|_| true) else {
+            let Some((lane, to)) = disks.next_move(|_| true, |_| None) else {
                 return disks.0.iter().map(|disk| disk.replicas.len()).collect();
             };
             let mut replicas = disks.0.iter().flat_map(|disk| &disk.replicas);
@@ -129,13 +175,28 @@ mod tests {
     }
 
     #[test]
+    fn reserved_disk_gets_the_lanes_of_its_pool_and_no_others() {
+        let fast = "fast".parse().ok();
+        let pool_of = |lane| fast.filter(|_| lane == LaneId(1));
+        let mut disks = disks(&[(0, &[10, 10]), (100, &[5])]);
+        disks.0[1].pool = fast;
+
+        assert_eq!(disks.next_move_for_pools(pool_of), Some((LaneId(1), 1)));
+        disks.place(LaneId(1), 10 * GIB, 1);
+        assert_eq!(disks.next_move_for_pools(pool_of), Some((LaneId(3), 0)));
+        disks.place(LaneId(3), 5 * GIB, 0);
+        assert_eq!(disks.next_move_for_pools(pool_of), None);
+        assert_eq!(disks.next_move(|_| true, pool_of), None);
+    }
+
+    #[test]
     fn full_disk_gives_a_replica_only_to_a_disk_where_it_fits() {
         assert_eq!(balanced(disks(&[(0, &[100]), (105, &[])])), [0, 1]);
         assert_eq!(balanced(disks(&[(0, &[100]), (100, &[])])), [1, 0]);
         assert_eq!(
-            disks(&[(0, &[70, 30]), (50, &[])]).next_move(Disk::is_full),
+            disks(&[(0, &[70, 30]), (50, &[])]).next_move(Disk::is_full, |_| None),
             Some((LaneId(2), 1))
         );
-        assert_eq!(disks(&[(5, &[70, 30]), (50, &[])]).next_move(Disk::is_full), None);
+        assert_eq!(disks(&[(5, &[70, 30]), (50, &[])]).next_move(Disk::is_full, |_| None), None);
     }
 }

@@ -151,8 +151,7 @@ impl LaneId {
     /// Returns the shard that holds this lane on a broker with `shards` shards, if the broker has a replica of it. The
     /// metadata is on shard 0; the other lanes are assigned round-robin.
     ///
-    /// Brokers and clients compute this in the same way. The result changes when a broker restarts with another number
-    /// of shards.
+    /// This holds for a cluster without pools. [`ShardLayout`](crate::pool::ShardLayout) has the whole rule.
     ///
     /// # Panics
     /// If `shards` is 0.

@@ -56,6 +56,7 @@ pub mod malformed;
 pub mod message;
 pub mod peer;
 pub mod plan;
+pub mod pool;
 pub mod preamble;
 pub mod produce;
 pub mod random;

@@ -20,6 +20,8 @@ memory: 2Gi
 # The pod's request for CPU. Empty: all its cores. A kubelet with `cpuManagerPolicy: static` then reserves them, and each
 # shard is pinned to one. On other nodes, and with a lower request such as 500m, the shards are not pinned.
 cpuRequest: ""
+# Reserves some of those cores for the topics that name a pool, as in `fast: 1`. At least one core must be left.
+pools: {}
 
 ioUring:
   # false: the brokers use threads, which need no change on the nodes.

@@ -216,6 +216,24 @@ tests:
           - { labels: 'ALERTS{alertname="CorelogListenerMissing", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
   - interval: 1m
     input_series:
+      - { series: 'corelog_health_findings{job="corelog", instance="a", condition="pool_not_isolated"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 60m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CorelogPoolNotIsolated", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'corelog_health_findings{job="corelog", instance="a", condition="pool_missing"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 60m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CorelogPoolMissing", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
+  - interval: 1m
+    input_series:
       - { series: 'corelog_health_findings{job="corelog", instance="a", condition="naming_not_in_force"}', values: 0x30 1x30 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 30m, exp_samples: [] }

@@ -154,6 +154,20 @@ groups:
         annotations:
           summary: "A broker lacks a listener that others have. Run `corelog cluster status` for its name."
           runbook: operating/findings.md#listener_missing
+      - alert: CorelogPoolMissing
+        expr: max by (job) (corelog_health_findings{condition="pool_missing"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A broker runs lanes outside their pool. Run `corelog cluster status` for the next step."
+          runbook: operating/findings.md#pool_missing
+      - alert: CorelogPoolNotIsolated
+        expr: max by (job) (corelog_health_findings{condition="pool_not_isolated"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A pool depends on a shared core or disk. Run `corelog cluster status` for the next step."
+          runbook: operating/findings.md#pool_not_isolated
       - alert: CorelogNamingNotInForce
         expr: max by (job) (corelog_health_findings{condition="naming_not_in_force"}) > 0
         for: 15m

@@ -51,6 +51,7 @@ macro_rules! families {
 families! {
     "health" {
         BUILD_INFO [broker, version] "Number and version of this broker.";
+        SHARD_POOL_INFO [shard, pool] "1 for each shard of this broker that is reserved for a pool.";
         HEALTH_STATE [] "Health of the cluster: 0 healthy, 1 degraded, 2 critical.";
         HEALTH_FINDINGS [condition] "Current problems of the cluster, as this broker sees them.";
         HEALING_STATE [state] "The present work of healing, or its reason for none: 1 for that state.";

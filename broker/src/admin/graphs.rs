@@ -10,7 +10,6 @@ use corelog_admin::causes::{ExplainedRequest, RankedCause, SHARE_MIN, rank, slow
 use corelog_admin::results;
 use corelog_controller::View;
 use corelog_controller::topic::is_internal_name;
-use corelog_controller::view::lane_shard;
 use corelog_health::activity::Backlog;
 use corelog_replica::Traffic;
 use schemars::JsonSchema;
@@ -149,7 +148,7 @@ fn leading_cores(view: &View, topic: &str) -> BTreeSet<Core> {
     let assignments = view.topic(topic).into_iter().flat_map(|topic| &topic.assignments);
     let cores = assignments.filter_map(|assignment| {
         let leader = view.lane(assignment.lane)?.leader_id()?;
-        Some((leader, lane_shard(assignment.lane, view.broker(leader)?.shards)))
+        Some((leader, view.shard_on(assignment.lane, leader)?))
     });
     cores.collect()
 }

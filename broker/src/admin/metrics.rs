@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use corelog::ShardId;
 use corelog::cluster::HealingState;
 use corelog_driver::audit::AuditCounts;
 use corelog_driver::keys::Keyring;
@@ -25,6 +26,7 @@ pub fn page(site: &Arc<Site>) -> Result<String, HttpError> {
     let mut page = Exposition::default();
     let results = site.monitor.results()?;
     write_health(&mut page, &results);
+    write_pools(&mut page, &results);
     write_disks(&mut page, own_report(&results).map_or(&[], |it| &it.disks));
     account_metrics::write(&mut page, &results, site.settings.series_max as usize);
     write_disk_quotas(&mut page, &results);
@@ -76,6 +78,17 @@ fn write_health(page: &mut Exposition, results: &Results) {
         page.sample(&[("peer", id)], broker.clock_ahead_ms as f64 / 1e3);
     }
     page.family(families::TOPICS).sample(&[], view.state().topics().size());
+}
+
+fn write_pools(page: &mut Exposition, results: &Results) {
+    let own = results.view.broker_or_single(results.view.me());
+    let Some(own) = own.filter(|own| !own.options.pools.is_empty()) else { return };
+    page.family(families::SHARD_POOL_INFO);
+    for shard in (0..own.shards).map(ShardId) {
+        if let Some(pool) = own.layout().pool_of(shard) {
+            page.sample(&[("shard", &shard), ("pool", &pool)], 1);
+        }
+    }
 }
 
 fn write_disk_quotas(page: &mut Exposition, results: &Results) {

@@ -7,17 +7,18 @@ use std::sync::Arc;
 use corelog::access::Operation::Describe;
 use corelog::bucket::BucketStatusReply;
 use corelog::cluster::LaneStatus;
-use corelog::{BrokerId, LaneId};
+use corelog::{BrokerId, LaneId, ShardId};
 use corelog_admin::bucket::Bucket;
 use corelog_admin::cluster::{Health, Lane};
 use corelog_admin::place::wall_ms;
 use corelog_admin::{ErrorKind, results};
 use corelog_base::io::time::Wall;
+use corelog_controller::View;
 use corelog_controller::topic::AUDIT_TOPIC;
-use corelog_controller::view::lane_shard;
 use corelog_driver::monitor::Results;
 use corelog_health::Change;
-use corelog_health::report::Disk;
+use corelog_health::busy_lanes::busiest_topics;
+use corelog_health::report::{BrokerReport, Disk};
 use corelog_protocol::message::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
 use corelog_replica::Traffic;
 
@@ -25,6 +26,9 @@ use super::Site;
 use super::api::{ListQuery, NoQuery, Page};
 use super::http::Result;
 use super::viewer::Viewer;
+
+/// Topics that the page of the brokers names for each shard.
+const SHARD_TOPICS_MAX: usize = 3;
 
 results! {
     /// Per second.
@@ -69,6 +73,13 @@ results! {
         bytes: Option<u64> = lane.bytes(),
     }
 
+
+    struct ShardUse(pool: Option<String>, topics: Vec<String>) {
+        pool: Option<String>,
+        /// The busiest topics of the last seconds, without those that the user may not describe.
+        topics: Vec<String>,
+    }
+
     struct BusyPartition(topic: &str, partition: usize, traffic: Traffic) {
         topic: String = topic.into(),
         partition: usize,
@@ -104,6 +115,8 @@ pub struct BrokerRow {
     rates: Option<Rates>,
     disks: Vec<DiskRow>,
     shards: usize,
+    /// In the order of the shards.
+    shard_uses: Vec<ShardUse>,
     /// For each of the last seconds, the busy percent of each shard.
     busy: Vec<Option<Vec<u8>>>,
 }
@@ -150,6 +163,28 @@ pub fn bucket(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Bucket> {
     Ok(Bucket::of(&bucket_status(&results)))
 }
 
+fn shard_uses(
+    view: &View,
+    viewer: &Viewer,
+    id: BrokerId,
+    report: Option<&BrokerReport>,
+) -> Vec<ShardUse> {
+    let Some(broker) = view.broker_or_single(id) else { return Vec::new() };
+    let layout = broker.layout();
+    let of_shard = |shard: ShardId| {
+        let lanes = report.iter().flat_map(|report| &report.busy_lanes);
+        let own = lanes.filter(|busy| view.lane_shard(busy.lane, layout) == shard);
+        let mut topics =
+            busiest_topics(view.state(), own.flat_map(|busy| busy.partitions.iter().copied()));
+        topics.retain(|(name, _)| viewer.rights().on_topic(Describe, name));
+        topics.truncate(SHARD_TOPICS_MAX);
+
+        let topics = topics.into_iter().map(|(name, _)| name.to_owned());
+        ShardUse::of(layout.pool_of(shard).map(|pool| pool.to_string()), topics.collect())
+    };
+    (0..broker.shards).map(ShardId).map(of_shard).collect()
+}
+
 pub fn brokers(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Vec<BrokerRow>> {
     viewer.require_cluster()?;
     let has_quorum = site.has_quorum()?;
@@ -177,6 +212,7 @@ pub fn brokers(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Vec<Brok
             rates: broker.current_report().map(|report| Rates::of(report.rates)),
             disks: disks.map(DiskRow::of).collect(),
             shards: report.map_or(0, |report| report.busy_percent.len()),
+            shard_uses: shard_uses(&results.view, viewer, id, broker.current_report()),
             busy: results.history.iter().map(|round| round.get(&id).cloned()).collect(),
         }
     });
@@ -236,9 +272,7 @@ pub fn lanes(
         } else {
             &LaneStatus { leader: None, load: None, ..lane.clone() }
         };
-        let shard = lane
-            .leader
-            .and_then(|leader| Some(lane_shard(lane.lane, view.broker(leader)?.shards).0));
+        let shard = lane.leader.and_then(|leader| Some(view.shard_on(lane.lane, leader)?.0));
         LaneRow::of(lane, state(lane), shard, partitions.get(&lane.lane).copied().unwrap_or(0))
     });
     Ok(LanesView::of(page, has_quorum))

@@ -10,7 +10,6 @@ use corelog::{Admin, BrokerId, PartitionPlace, Position, ShardId, TopicSettings}
 use corelog_admin::topic::{self, OffsetLookup, Partition};
 use corelog_admin::{results, units};
 use corelog_controller::topic::{Topic, is_internal_name};
-use corelog_controller::view::lane_shard;
 use corelog_controller::{ConfigKey, View};
 use corelog_protocol::ids::TopicId;
 use corelog_replica::Traffic;
@@ -170,8 +169,7 @@ pub fn partitions(
         .filter_map(|(number, (id, assignment))| Some((number, id, view.lane(assignment.lane)?)));
     let page = Page::of(&all.collect::<Vec<_>>(), query.skip, |&(number, id, lane)| {
         let broker = lane.leader_id().filter(|_| has_quorum).unwrap_or(BrokerId(0));
-        let shard =
-            view.broker(broker).map_or(ShardId(0), |leader| lane_shard(lane.id, leader.shards));
+        let shard = view.shard_on(lane.id, broker).unwrap_or(ShardId(0));
         let place =
             PartitionPlace { partition: id, lane: lane.id, broker, shard, epoch: lane.epoch };
         let bounds = match has_quorum {

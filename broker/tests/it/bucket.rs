@@ -1,7 +1,7 @@
 //! Real brokers with a directory as their bucket. The system tests do the like with S3.
 
 mod kafka;
-mod restore;
+pub mod restore;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,11 +20,11 @@ use kafka_protocol::records::RecordBatchDecoder;
 use crate::kafka_nodes::ask;
 use crate::support::{PATIENCE, builder, eventually, real_directory, small_config};
 
-fn connect(broker: &Broker) -> Client {
+pub fn connect(broker: &Broker) -> Client {
     builder(&[broker.address()], Durability::QuorumDurable).connect().unwrap()
 }
 
-fn url_in(root: &Path) -> String {
+pub fn url_in(root: &Path) -> String {
     format!("file://{}/bucket", root.display())
 }
 
@@ -45,7 +45,7 @@ fn await_status(
 }
 
 /// Records may leave the disks at once, and only [`checkpoint`] makes further points.
-fn attach(client: &Client, url: &str) {
+pub fn attach(client: &Client, url: &str) {
     let request = BucketOperate {
         local_retention_ms: Some(1),
         point_interval_ms: Some(3_600_000),
@@ -56,14 +56,14 @@ fn attach(client: &Client, url: &str) {
 }
 
 #[track_caller]
-fn checkpoint(client: &Client) -> BucketStatusReply {
+pub fn checkpoint(client: &Client) -> BucketStatusReply {
     let request = || client.admin().operate_bucket(BucketOperate::of(BucketAction::Checkpoint));
     let version = eventually(PATIENCE, request);
     await_status(client, |status| status.point_version >= version)
 }
 
 /// The committed values of a topic, sorted.
-fn values(client: &Client, topic: &str) -> Vec<String> {
+pub fn values(client: &Client, topic: &str) -> Vec<String> {
     let records = eventually(PATIENCE, || client.read_to_end(topic));
     let text = |record: corelog::ConsumedRecord| {
         String::from_utf8(record.value().unwrap().into()).unwrap()

@@ -13,6 +13,7 @@ mod kafka_nodes;
 mod listeners;
 mod lost_files;
 mod nearest;
+mod pools;
 mod recover;
 mod releases;
 mod replicated;

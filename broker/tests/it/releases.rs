@@ -17,6 +17,7 @@ use corelog::group::GroupConfig;
 use corelog::queue::QueueConfig;
 use corelog::{Client, Login, Offset, Position, Record, TopicSettings};
 use corelog_broker::LocalCluster;
+use corelog_broker::config::PoolSettings;
 use corelog_driver::{StartError, Survivors};
 
 use crate::support::{PATIENCE, eventually, real_directory, small_config};
@@ -186,4 +187,18 @@ fn directory_with_an_old_cluster_version_is_refused_with_the_way_out_and_left_un
         assert_eq!(error.exit_code(), 71);
     }
     assert!(contents() == before);
+}
+
+#[test]
+fn pools_are_refused_with_the_way_out_until_the_cluster_is_upgraded() {
+    let Some(folder) = real_directory() else { return };
+    unpack(&archives().join("0.4.0.zst"), folder.path());
+    let mut config = crate::support::with_shards(small_config(folder.path()), 2);
+    config.pools.push(PoolSettings::new("fast", 1));
+
+    let error = LocalCluster::start_secure(folder.path(), 3, &config).unwrap_err();
+    assert!(
+        error.to_string().contains("start without pools, run `corelog cluster upgrade`"),
+        "{error}"
+    );
 }

@@ -1,7 +1,9 @@
 //! The figures of each shard, from two readings of its broker's counters.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use corelog::cluster::TopicLoad;
 use corelog::{BrokerId, ShardId, StageTimes, StatusReply};
 use serde::Serialize;
 
@@ -24,6 +26,20 @@ pub struct ShardFigures {
     pub connections: u64,
     pub memory_used_bytes: u64,
     pub memory_budget_bytes: u64,
+    /// The pool for which the shard is reserved.
+    pub pool: Option<String>,
+    /// The topics with the most bytes first.
+    pub topics: Vec<TopicFigures>,
+}
+
+/// The traffic of a topic on one shard: per second, over the last complete 5 s.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct TopicFigures {
+    pub topic: String,
+    pub lanes: Vec<u32>,
+    pub records_in: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -91,9 +107,26 @@ impl ShardFigures {
                 connections: now.get("connections"),
                 memory_used_bytes: now.get("memory_used_bytes"),
                 memory_budget_bytes: now.get("memory_budget_bytes"),
+                pool: None,
+                topics: Vec::new(),
             }
         };
         after.shards.iter().map(|counters| of(counters.shard)).collect()
+    }
+
+    /// Takes this shard's part of its broker's loads.
+    pub fn set_topics(&mut self, loads: &[TopicLoad]) {
+        let mut sums: BTreeMap<&str, TopicFigures> = BTreeMap::new();
+        for load in loads.iter().filter(|load| load.shard.0 == self.shard) {
+            let sum = sums.entry(&load.topic).or_default();
+            sum.topic.clone_from(&load.topic);
+            sum.lanes.push(load.lane.0);
+            sum.records_in = sum.records_in.saturating_add(load.records_in);
+            sum.bytes_in = sum.bytes_in.saturating_add(load.bytes_in);
+            sum.bytes_out = sum.bytes_out.saturating_add(load.bytes_out);
+        }
+        self.topics = sums.into_values().collect();
+        self.topics.sort_by_key(|topic| Reverse(topic.bytes_in.saturating_add(topic.bytes_out)));
     }
 
     /// Numbers of broker and shard.

@@ -67,6 +67,7 @@ pub const OPERATIONS: &[Route] = &[
     Route::report::<clients::ListClients>("clients/list"),
     Route::report::<clients::ListAccounts>("clients/accounts"),
     Route::report::<cluster::ShowStatus>("cluster/status"),
+    Route::report::<cluster::ListPools>("cluster/pools"),
     Route::report::<cluster::ShowHealing>("cluster/healing/status"),
     Route::change::<cluster::PauseHealing>("cluster/healing/pause"),
     Route::change::<cluster::ResumeHealing>("cluster/healing/resume"),

@@ -139,6 +139,7 @@ pub enum ClusterCommand {
         #[arg(long)]
         all: bool,
     },
+    Pools(corelog_admin::cluster::ListPools),
     /// Make another broker the preferred leader of a lane, and transfer the leadership to it now.
     Transfer {
         #[command(flatten)]

@@ -4,6 +4,7 @@ pub mod erase;
 pub mod healing;
 mod health;
 mod plan;
+mod pools;
 mod progress;
 mod restart;
 mod safe_to_stop;
@@ -36,6 +37,9 @@ struct Cluster<'a> {
 pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> Result<()> {
     if let ClusterCommand::Healing(command) = &command {
         return healing::run(Runner { context, output }, command);
+    }
+    if let ClusterCommand::Pools(list) = &command {
+        return Runner { context, output }.report(list, Failure::from, |all| pools::text(all));
     }
     let session = context.session()?;
     let mut cluster = Cluster { output, admin: &session.admin };
@@ -108,7 +112,9 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
         ClusterCommand::SafeToStop { number, patience } => {
             return cluster.await_safe_stop(BrokerId(number), patience);
         }
-        ClusterCommand::Healing(_) => unreachable!("it has its own session, above"),
+        ClusterCommand::Healing(_) | ClusterCommand::Pools(_) => {
+            unreachable!("it has its own session, above")
+        }
         ClusterCommand::Balance { how } => return cluster.balance(&how),
     };
     cluster.operate(&operation, &how)

@@ -9,6 +9,7 @@ use corelog_admin::topic::{
 };
 use corelog_admin::units::{age, bytes, count, counted, millis};
 use corelog_protocol::message::{KAFKA_FACTOR_CONFIG, PROTECTED_CONFIG};
+use corelog_protocol::pool::POOL_CONFIG;
 use serde_json::json;
 
 use crate::cluster::erase;
@@ -156,6 +157,7 @@ fn settings_text(topic: &Topic) -> String {
                 counted(topic.replicas.into(), "replica")
             )),
             PROTECTED_CONFIG if topic.protected => parts.push("protected against deletion".into()),
+            POOL_CONFIG => parts.push(format!("in pool {value}")),
             name if IN_WORDS.contains(&name) => {}
             name if topic.configs_without_effect.contains_key(name) => {
                 parts.push(format!("{name}={value} (without effect)"));

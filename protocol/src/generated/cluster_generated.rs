@@ -229,6 +229,153 @@ impl ::core::fmt::Debug for DiskStatus<'_> {
       ds.finish()
   }
 }
+pub enum PoolOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct Pool<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for Pool<'a> {
+  type Inner = Pool<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> Pool<'a> {
+  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+  pub const VT_SHARDS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_LANES: ::flatbuffers::VOffsetT = 8;
+  pub const VT_DISK: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    Pool { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args PoolArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<Pool<'bldr>> {
+    let mut builder = PoolBuilder::new(_fbb);
+    if let Some(x) = args.lanes { builder.add_lanes(x); }
+    if let Some(x) = args.name { builder.add_name(x); }
+    if let Some(x) = args.disk { builder.add_disk(x); }
+    builder.add_shards(args.shards);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn name(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Pool::VT_NAME, None)}
+  }
+  #[inline]
+  pub fn shards(&self) -> u16 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(Pool::VT_SHARDS, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn lanes(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(Pool::VT_LANES, None)}
+  }
+  #[inline]
+  pub fn disk(&self) -> Option<u16> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(Pool::VT_DISK, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for Pool<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+     .visit_field::<u16>("shards", Self::VT_SHARDS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("lanes", Self::VT_LANES, false)?
+     .visit_field::<u16>("disk", Self::VT_DISK, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct PoolArgs<'a> {
+    pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub shards: u16,
+    pub lanes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub disk: Option<u16>,
+}
+impl<'a> Default for PoolArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    PoolArgs {
+      name: None,
+      shards: 0,
+      lanes: None,
+      disk: None,
+    }
+  }
+}
+
+pub struct PoolBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PoolBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Pool::VT_NAME, name);
+  }
+  #[inline]
+  pub fn add_shards(&mut self, shards: u16) {
+    self.fbb_.push_slot::<u16>(Pool::VT_SHARDS, shards, 0);
+  }
+  #[inline]
+  pub fn add_lanes(&mut self, lanes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Pool::VT_LANES, lanes);
+  }
+  #[inline]
+  pub fn add_disk(&mut self, disk: u16) {
+    self.fbb_.push_slot_always::<u16>(Pool::VT_DISK, disk);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PoolBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    PoolBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<Pool<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for Pool<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("Pool");
+      ds.field("name", &self.name());
+      ds.field("shards", &self.shards());
+      ds.field("lanes", &self.lanes());
+      ds.field("disk", &self.disk());
+      ds.finish()
+  }
+}
 pub enum BrokerStatusOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -255,6 +402,7 @@ impl<'a> BrokerStatus<'a> {
   pub const VT_KAFKA: ::flatbuffers::VOffsetT = 18;
   pub const VT_DISKS: ::flatbuffers::VOffsetT = 20;
   pub const VT_CLUSTER_VERSION: ::flatbuffers::VOffsetT = 22;
+  pub const VT_POOLS: ::flatbuffers::VOffsetT = 24;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -267,6 +415,7 @@ impl<'a> BrokerStatus<'a> {
   ) -> ::flatbuffers::WIPOffset<BrokerStatus<'bldr>> {
     let mut builder = BrokerStatusBuilder::new(_fbb);
     builder.add_incarnation(args.incarnation);
+    if let Some(x) = args.pools { builder.add_pools(x); }
     if let Some(x) = args.disks { builder.add_disks(x); }
     if let Some(x) = args.kafka { builder.add_kafka(x); }
     if let Some(x) = args.rack { builder.add_rack(x); }
@@ -350,6 +499,13 @@ impl<'a> BrokerStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u16>(BrokerStatus::VT_CLUSTER_VERSION, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn pools(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Pool<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Pool>>>>(BrokerStatus::VT_POOLS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for BrokerStatus<'_> {
@@ -368,6 +524,7 @@ impl ::flatbuffers::Verifiable for BrokerStatus<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("kafka", Self::VT_KAFKA, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DiskStatus>>>>("disks", Self::VT_DISKS, false)?
      .visit_field::<u16>("cluster_version", Self::VT_CLUSTER_VERSION, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Pool>>>>("pools", Self::VT_POOLS, false)?
      .finish();
     Ok(())
   }
@@ -383,6 +540,7 @@ pub struct BrokerStatusArgs<'a> {
     pub kafka: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub disks: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DiskStatus<'a>>>>>,
     pub cluster_version: u16,
+    pub pools: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Pool<'a>>>>>,
 }
 impl<'a> Default for BrokerStatusArgs<'a> {
   #[inline]
@@ -398,6 +556,7 @@ impl<'a> Default for BrokerStatusArgs<'a> {
       kafka: None,
       disks: None,
       cluster_version: 0,
+      pools: None,
     }
   }
 }
@@ -448,6 +607,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BrokerStatusBuilder<'a, 'b, A
     self.fbb_.push_slot::<u16>(BrokerStatus::VT_CLUSTER_VERSION, cluster_version, 0);
   }
   #[inline]
+  pub fn add_pools(&mut self, pools: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Pool<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_POOLS, pools);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BrokerStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     BrokerStatusBuilder {
@@ -475,6 +638,7 @@ impl ::core::fmt::Debug for BrokerStatus<'_> {
       ds.field("kafka", &self.kafka());
       ds.field("disks", &self.disks());
       ds.field("cluster_version", &self.cluster_version());
+      ds.field("pools", &self.pools());
       ds.finish()
   }
 }
@@ -883,6 +1047,9 @@ impl<'a> LaneStatus<'a> {
   pub const VT_LOAD: ::flatbuffers::VOffsetT = 18;
   pub const VT_ADDING: ::flatbuffers::VOffsetT = 20;
   pub const VT_IS_ERASING: ::flatbuffers::VOffsetT = 22;
+  pub const VT_POOL: ::flatbuffers::VOffsetT = 24;
+  pub const VT_IS_GIVEN: ::flatbuffers::VOffsetT = 26;
+  pub const VT_SKIPPED: ::flatbuffers::VOffsetT = 28;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -895,6 +1062,8 @@ impl<'a> LaneStatus<'a> {
   ) -> ::flatbuffers::WIPOffset<LaneStatus<'bldr>> {
     let mut builder = LaneStatusBuilder::new(_fbb);
     builder.add_epoch(args.epoch);
+    builder.add_skipped(args.skipped);
+    if let Some(x) = args.pool { builder.add_pool(x); }
     if let Some(x) = args.adding { builder.add_adding(x); }
     if let Some(x) = args.load { builder.add_load(x); }
     if let Some(x) = args.before { builder.add_before(x); }
@@ -902,6 +1071,7 @@ impl<'a> LaneStatus<'a> {
     builder.add_moving_to(args.moving_to);
     builder.add_leader(args.leader);
     builder.add_lane(args.lane);
+    builder.add_is_given(args.is_given);
     builder.add_is_erasing(args.is_erasing);
     builder.add_is_serving(args.is_serving);
     builder.finish()
@@ -978,6 +1148,27 @@ impl<'a> LaneStatus<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(LaneStatus::VT_IS_ERASING, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn pool(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(LaneStatus::VT_POOL, None)}
+  }
+  #[inline]
+  pub fn is_given(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(LaneStatus::VT_IS_GIVEN, Some(false)).unwrap()}
+  }
+  #[inline]
+  pub fn skipped(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(LaneStatus::VT_SKIPPED, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for LaneStatus<'_> {
@@ -996,6 +1187,9 @@ impl ::flatbuffers::Verifiable for LaneStatus<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<LaneLoad>>("load", Self::VT_LOAD, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>("adding", Self::VT_ADDING, false)?
      .visit_field::<bool>("is_erasing", Self::VT_IS_ERASING, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("pool", Self::VT_POOL, false)?
+     .visit_field::<bool>("is_given", Self::VT_IS_GIVEN, false)?
+     .visit_field::<u32>("skipped", Self::VT_SKIPPED, false)?
      .finish();
     Ok(())
   }
@@ -1011,6 +1205,9 @@ pub struct LaneStatusArgs<'a> {
     pub load: Option<::flatbuffers::WIPOffset<LaneLoad<'a>>>,
     pub adding: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus<'a>>>>>,
     pub is_erasing: bool,
+    pub pool: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub is_given: bool,
+    pub skipped: u32,
 }
 impl<'a> Default for LaneStatusArgs<'a> {
   #[inline]
@@ -1026,6 +1223,9 @@ impl<'a> Default for LaneStatusArgs<'a> {
       load: None,
       adding: None,
       is_erasing: false,
+      pool: None,
+      is_given: false,
+      skipped: 0,
     }
   }
 }
@@ -1076,6 +1276,18 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> LaneStatusBuilder<'a, 'b, A> 
     self.fbb_.push_slot::<bool>(LaneStatus::VT_IS_ERASING, is_erasing, false);
   }
   #[inline]
+  pub fn add_pool(&mut self, pool: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(LaneStatus::VT_POOL, pool);
+  }
+  #[inline]
+  pub fn add_is_given(&mut self, is_given: bool) {
+    self.fbb_.push_slot::<bool>(LaneStatus::VT_IS_GIVEN, is_given, false);
+  }
+  #[inline]
+  pub fn add_skipped(&mut self, skipped: u32) {
+    self.fbb_.push_slot::<u32>(LaneStatus::VT_SKIPPED, skipped, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> LaneStatusBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     LaneStatusBuilder {
@@ -1103,6 +1315,9 @@ impl ::core::fmt::Debug for LaneStatus<'_> {
       ds.field("load", &self.load());
       ds.field("adding", &self.adding());
       ds.field("is_erasing", &self.is_erasing());
+      ds.field("pool", &self.pool());
+      ds.field("is_given", &self.is_given());
+      ds.field("skipped", &self.skipped());
       ds.finish()
   }
 }

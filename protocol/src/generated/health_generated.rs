@@ -794,6 +794,187 @@ impl ::core::fmt::Debug for BucketActivity<'_> {
       ds.finish()
   }
 }
+pub enum TopicLoadOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct TopicLoad<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for TopicLoad<'a> {
+  type Inner = TopicLoad<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> TopicLoad<'a> {
+  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
+  pub const VT_LANE: ::flatbuffers::VOffsetT = 6;
+  pub const VT_SHARD: ::flatbuffers::VOffsetT = 8;
+  pub const VT_RECORDS_IN: ::flatbuffers::VOffsetT = 10;
+  pub const VT_BYTES_IN: ::flatbuffers::VOffsetT = 12;
+  pub const VT_BYTES_OUT: ::flatbuffers::VOffsetT = 14;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    TopicLoad { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args TopicLoadArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<TopicLoad<'bldr>> {
+    let mut builder = TopicLoadBuilder::new(_fbb);
+    builder.add_bytes_out(args.bytes_out);
+    builder.add_bytes_in(args.bytes_in);
+    builder.add_records_in(args.records_in);
+    builder.add_lane(args.lane);
+    if let Some(x) = args.topic { builder.add_topic(x); }
+    builder.add_shard(args.shard);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn topic(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicLoad::VT_TOPIC, None)}
+  }
+  #[inline]
+  pub fn lane(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(TopicLoad::VT_LANE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn shard(&self) -> u16 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(TopicLoad::VT_SHARD, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn records_in(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(TopicLoad::VT_RECORDS_IN, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn bytes_in(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(TopicLoad::VT_BYTES_IN, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn bytes_out(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(TopicLoad::VT_BYTES_OUT, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for TopicLoad<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
+     .visit_field::<u32>("lane", Self::VT_LANE, false)?
+     .visit_field::<u16>("shard", Self::VT_SHARD, false)?
+     .visit_field::<u64>("records_in", Self::VT_RECORDS_IN, false)?
+     .visit_field::<u64>("bytes_in", Self::VT_BYTES_IN, false)?
+     .visit_field::<u64>("bytes_out", Self::VT_BYTES_OUT, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct TopicLoadArgs<'a> {
+    pub topic: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub lane: u32,
+    pub shard: u16,
+    pub records_in: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+}
+impl<'a> Default for TopicLoadArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    TopicLoadArgs {
+      topic: None,
+      lane: 0,
+      shard: 0,
+      records_in: 0,
+      bytes_in: 0,
+      bytes_out: 0,
+    }
+  }
+}
+
+pub struct TopicLoadBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicLoadBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicLoad::VT_TOPIC, topic);
+  }
+  #[inline]
+  pub fn add_lane(&mut self, lane: u32) {
+    self.fbb_.push_slot::<u32>(TopicLoad::VT_LANE, lane, 0);
+  }
+  #[inline]
+  pub fn add_shard(&mut self, shard: u16) {
+    self.fbb_.push_slot::<u16>(TopicLoad::VT_SHARD, shard, 0);
+  }
+  #[inline]
+  pub fn add_records_in(&mut self, records_in: u64) {
+    self.fbb_.push_slot::<u64>(TopicLoad::VT_RECORDS_IN, records_in, 0);
+  }
+  #[inline]
+  pub fn add_bytes_in(&mut self, bytes_in: u64) {
+    self.fbb_.push_slot::<u64>(TopicLoad::VT_BYTES_IN, bytes_in, 0);
+  }
+  #[inline]
+  pub fn add_bytes_out(&mut self, bytes_out: u64) {
+    self.fbb_.push_slot::<u64>(TopicLoad::VT_BYTES_OUT, bytes_out, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicLoadBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    TopicLoadBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicLoad<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for TopicLoad<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("TopicLoad");
+      ds.field("topic", &self.topic());
+      ds.field("lane", &self.lane());
+      ds.field("shard", &self.shard());
+      ds.field("records_in", &self.records_in());
+      ds.field("bytes_in", &self.bytes_in());
+      ds.field("bytes_out", &self.bytes_out());
+      ds.finish()
+  }
+}
 pub enum HealthReplyOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -815,6 +996,7 @@ impl<'a> HealthReply<'a> {
   pub const VT_PEERS: ::flatbuffers::VOffsetT = 8;
   pub const VT_UNEVEN_LOAD: ::flatbuffers::VOffsetT = 10;
   pub const VT_BUCKET: ::flatbuffers::VOffsetT = 12;
+  pub const VT_TOPIC_LOADS: ::flatbuffers::VOffsetT = 14;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -826,6 +1008,7 @@ impl<'a> HealthReply<'a> {
     args: &'args HealthReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<HealthReply<'bldr>> {
     let mut builder = HealthReplyBuilder::new(_fbb);
+    if let Some(x) = args.topic_loads { builder.add_topic_loads(x); }
     if let Some(x) = args.bucket { builder.add_bucket(x); }
     if let Some(x) = args.uneven_load { builder.add_uneven_load(x); }
     if let Some(x) = args.peers { builder.add_peers(x); }
@@ -870,6 +1053,13 @@ impl<'a> HealthReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<BucketActivity>>(HealthReply::VT_BUCKET, None)}
   }
+  #[inline]
+  pub fn topic_loads(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicLoad<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicLoad>>>>(HealthReply::VT_TOPIC_LOADS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for HealthReply<'_> {
@@ -883,6 +1073,7 @@ impl ::flatbuffers::Verifiable for HealthReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Peer>>>>("peers", Self::VT_PEERS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("uneven_load", Self::VT_UNEVEN_LOAD, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<BucketActivity>>("bucket", Self::VT_BUCKET, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TopicLoad>>>>("topic_loads", Self::VT_TOPIC_LOADS, false)?
      .finish();
     Ok(())
   }
@@ -893,6 +1084,7 @@ pub struct HealthReplyArgs<'a> {
     pub peers: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Peer<'a>>>>>,
     pub uneven_load: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub bucket: Option<::flatbuffers::WIPOffset<BucketActivity<'a>>>,
+    pub topic_loads: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicLoad<'a>>>>>,
 }
 impl<'a> Default for HealthReplyArgs<'a> {
   #[inline]
@@ -903,6 +1095,7 @@ impl<'a> Default for HealthReplyArgs<'a> {
       peers: None,
       uneven_load: None,
       bucket: None,
+      topic_loads: None,
     }
   }
 }
@@ -933,6 +1126,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HealthReplyBuilder<'a, 'b, A>
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<BucketActivity>>(HealthReply::VT_BUCKET, bucket);
   }
   #[inline]
+  pub fn add_topic_loads(&mut self, topic_loads: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TopicLoad<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_TOPIC_LOADS, topic_loads);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HealthReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     HealthReplyBuilder {
@@ -955,6 +1152,7 @@ impl ::core::fmt::Debug for HealthReply<'_> {
       ds.field("peers", &self.peers());
       ds.field("uneven_load", &self.uneven_load());
       ds.field("bucket", &self.bucket());
+      ds.field("topic_loads", &self.topic_loads());
       ds.finish()
   }
 }

@@ -1069,6 +1069,7 @@ impl<'a> TopicInfo<'a> {
   pub const VT_CLEANUP: ::flatbuffers::VOffsetT = 22;
   pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 24;
   pub const VT_HAS_BUCKET: ::flatbuffers::VOffsetT = 26;
+  pub const VT_REPLICA_SHARDS: ::flatbuffers::VOffsetT = 28;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1082,6 +1083,7 @@ impl<'a> TopicInfo<'a> {
     let mut builder = TopicInfoBuilder::new(_fbb);
     if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
     if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
+    if let Some(x) = args.replica_shards { builder.add_replica_shards(x); }
     if let Some(x) = args.configs { builder.add_configs(x); }
     if let Some(x) = args.cleanup { builder.add_cleanup(x); }
     if let Some(x) = args.replica_places { builder.add_replica_places(x); }
@@ -1180,6 +1182,13 @@ impl<'a> TopicInfo<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(TopicInfo::VT_HAS_BUCKET, Some(false)).unwrap()}
   }
+  #[inline]
+  pub fn replica_shards(&self) -> Option<::flatbuffers::Vector<'a, u16>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u16>>>(TopicInfo::VT_REPLICA_SHARDS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopicInfo<'_> {
@@ -1200,6 +1209,7 @@ impl ::flatbuffers::Verifiable for TopicInfo<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<Cleanup>>("cleanup", Self::VT_CLEANUP, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
      .visit_field::<bool>("has_bucket", Self::VT_HAS_BUCKET, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u16>>>("replica_shards", Self::VT_REPLICA_SHARDS, false)?
      .finish();
     Ok(())
   }
@@ -1217,6 +1227,7 @@ pub struct TopicInfoArgs<'a> {
     pub cleanup: Option<::flatbuffers::WIPOffset<Cleanup<'a>>>,
     pub configs: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>>>,
     pub has_bucket: bool,
+    pub replica_shards: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u16>>>,
 }
 impl<'a> Default for TopicInfoArgs<'a> {
   #[inline]
@@ -1234,6 +1245,7 @@ impl<'a> Default for TopicInfoArgs<'a> {
       cleanup: None,
       configs: None,
       has_bucket: false,
+      replica_shards: None,
     }
   }
 }
@@ -1292,6 +1304,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicInfoBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<bool>(TopicInfo::VT_HAS_BUCKET, has_bucket, false);
   }
   #[inline]
+  pub fn add_replica_shards(&mut self, replica_shards: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u16>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_REPLICA_SHARDS, replica_shards);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicInfoBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopicInfoBuilder {
@@ -1321,6 +1337,7 @@ impl ::core::fmt::Debug for TopicInfo<'_> {
       ds.field("cleanup", &self.cleanup());
       ds.field("configs", &self.configs());
       ds.field("has_bucket", &self.has_bucket());
+      ds.field("replica_shards", &self.replica_shards());
       ds.finish()
   }
 }

@@ -8,7 +8,7 @@ use flatbuffers::{FlatBufferBuilder, ForwardsUOffset, Vector, WIPOffset};
 use super::check;
 use super::topics::PARTITIONS_PER_TOPIC_MAX;
 use crate::generated::topics as wire;
-use crate::ids::{BrokerId, Incarnation, LaneId};
+use crate::ids::{BrokerId, Incarnation, LaneId, ShardId};
 use crate::malformed::MalformedError;
 
 /// Maximum number of brokers in a cluster.
@@ -46,7 +46,7 @@ pub struct BrokerPlace {
     pub id: BrokerId,
     /// Address for clients and other brokers.
     pub address: SocketAddr,
-    /// Number of shards. At least 1.
+    /// Number of shards outside all pools. At least 1.
     pub shards: u16,
     /// Incarnation of its data. Clients put it into their `Hello`.
     pub incarnation: Incarnation,
@@ -61,6 +61,8 @@ pub struct ReplicaPlace {
     pub lane: LaneId,
     /// The broker.
     pub broker: BrokerId,
+    /// The lane's shard there. `None`: the broker is too old to say, and [`LaneId::shard`] gives it.
+    pub shard: Option<ShardId>,
 }
 
 pub(super) fn brokers_from_wire(topic: &wire::TopicInfo<'_>) -> Result<Brokers, MalformedError> {
@@ -95,9 +97,11 @@ pub(super) fn replicas_from_wire(
 ) -> Result<Vec<ReplicaPlace>, MalformedError> {
     let replicas = topic.replica_places().unwrap_or_default();
     check(replicas.len() <= REPLICA_PLACES_MAX, "topic info: too many replicas")?;
+    let mut shards = topic.replica_shards().into_iter().flatten();
     let place = |at: &wire::ReplicaPlace| ReplicaPlace {
         lane: LaneId(at.lane()),
         broker: BrokerId(at.broker()),
+        shard: shards.next().map(ShardId),
     };
     Ok(replicas.iter().map(place).collect())
 }

@@ -12,6 +12,9 @@ use super::{
 use crate::generated::cluster as wire;
 use crate::ids::{BrokerId, Epoch, Incarnation, LaneId};
 use crate::malformed::MalformedError;
+use crate::pool::{
+    GIVEN_LANES_MAX, LaneClass, LanePurpose, POOLS_MAX, Pool, PoolName, ShardLayout,
+};
 
 /// Maximum number of lanes of a cluster.
 pub const LANES_MAX: usize = 8192;
@@ -89,6 +92,16 @@ pub struct BrokerStatus {
     pub disks: Vec<DiskStatus>,
     /// The highest cluster version that its program supports.
     pub cluster_version: u16,
+    /// The pools that take its last shards.
+    pub pools: Vec<Pool>,
+}
+
+impl BrokerStatus {
+    /// Tells the shard of each lane, and the pool of each shard.
+    #[must_use]
+    pub fn layout(&self) -> ShardLayout<'_> {
+        ShardLayout::new(self.shards, &self.pools)
+    }
 }
 
 /// The files of a replica.
@@ -142,6 +155,8 @@ pub struct LaneStatus {
     pub adding: Vec<ReplicaStatus>,
     /// The replicas are removing the bytes of deleted topics from their files.
     pub is_erasing: bool,
+    /// The lane's pool, and its turn among the shards.
+    pub class: LaneClass,
 }
 
 impl LaneStatus {
@@ -230,7 +245,7 @@ impl ClusterStatusReply {
     /// Reads a control part.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         const TABLES: usize =
-            2 + BROKERS_MAX * (1 + DISKS_MAX) + LANES_MAX * (2 + 2 * LANE_REPLICAS_MAX);
+            2 + BROKERS_MAX * (1 + DISKS_MAX + POOLS_MAX) + LANES_MAX * (2 + 2 * LANE_REPLICAS_MAX);
         let table = read_root::<wire::ClusterStatusReply>(control, TABLES)?;
         let brokers = table.brokers().unwrap_or_default();
         let lanes = table.lanes().unwrap_or_default();
@@ -278,7 +293,14 @@ fn broker_from_wire(broker: &wire::BrokerStatus<'_>) -> Result<BrokerStatus, Mal
     let address = broker.address().unwrap_or_default().parse();
     let disks = broker.disks().unwrap_or_default();
     check(disks.len() <= DISKS_MAX, "cluster status: too many disks")?;
+
+    let pools = broker.pools().unwrap_or_default();
+    check(pools.len() <= POOLS_MAX, "cluster status: too many pools")?;
+    let pools: Vec<Pool> = pools.iter().map(pool_from_wire).collect::<Result<_, _>>()?;
+    check(ShardLayout::new(broker.shards(), &pools).check().is_ok(), "cluster status: pools")?;
+
     Ok(BrokerStatus {
+        pools,
         disks: Field::read(broker.disks())?,
         cluster_version: broker.cluster_version(),
         id: BrokerId(broker.id()),
@@ -290,6 +312,31 @@ fn broker_from_wire(broker: &wire::BrokerStatus<'_>) -> Result<BrokerStatus, Mal
         is_draining: broker.is_draining(),
         kafka: text(broker.kafka(), "cluster status: length of the address for Kafka")?,
     })
+}
+
+fn pool_name(text: &str) -> Result<PoolName, MalformedError> {
+    text.parse().map_err(|_| MalformedError::new("cluster status: name of a pool"))
+}
+
+fn pool_from_wire(pool: wire::Pool<'_>) -> Result<Pool, MalformedError> {
+    let lanes = pool.lanes().unwrap_or_default();
+    check(lanes.len() <= GIVEN_LANES_MAX, "cluster status: too many lanes in a pool")?;
+    Ok(Pool {
+        name: pool_name(pool.name().unwrap_or_default())?,
+        shards: pool.shards(),
+        lanes: lanes.iter().map(LaneId).collect(),
+        disk: pool.disk(),
+    })
+}
+
+fn pool_to_wire<'b>(pool: &Pool, builder: &mut FlatBufferBuilder<'b>) -> WIPOffset<wire::Pool<'b>> {
+    let args = wire::PoolArgs {
+        name: Some(builder.create_string(pool.name.as_str())),
+        shards: pool.shards,
+        lanes: Some(builder.create_vector_from_iter(pool.lanes.iter().map(|lane| lane.0))),
+        disk: pool.disk,
+    };
+    wire::Pool::create(builder, &args)
 }
 
 fn lane_from_wire(lane: &wire::LaneStatus<'_>) -> Result<LaneStatus, MalformedError> {
@@ -314,7 +361,12 @@ fn lane_from_wire(lane: &wire::LaneStatus<'_>) -> Result<LaneStatus, MalformedEr
             erasing_bytes: replica.erasing_bytes(),
         },
     };
+    let purpose = match lane.pool().map(pool_name).transpose()? {
+        Some(pool) if lane.is_given() => LanePurpose::GivenTo(pool),
+        pool => LanePurpose::of_topic(pool),
+    };
     Ok(LaneStatus {
+        class: LaneClass { purpose, skipped: lane.skipped() },
         lane: LaneId(lane.lane()),
         epoch: Epoch(lane.epoch()),
         leader: broker_or_none(lane.leader()),
@@ -342,7 +394,10 @@ impl sealed::Table for ClusterStatusReply {
             .brokers
             .iter()
             .map(|broker| {
+                let pools: Vec<_> =
+                    broker.pools.iter().map(|pool| pool_to_wire(pool, builder)).collect();
                 let args = wire::BrokerStatusArgs {
+                    pools: (!pools.is_empty()).then(|| builder.create_vector(&pools)),
                     disks: if broker.disks.is_empty() { None } else { broker.disks.write(builder) },
                     cluster_version: broker.cluster_version,
                     id: broker.id.0,
@@ -412,6 +467,9 @@ fn lane_to_wire<'b>(
         load,
         adding: (!adding.is_empty()).then(|| builder.create_vector(&adding)),
         is_erasing: lane.is_erasing,
+        pool: lane.class.purpose.pool().map(|pool| builder.create_string(pool.as_str())),
+        is_given: matches!(lane.class.purpose, LanePurpose::GivenTo(_)),
+        skipped: lane.class.skipped,
     };
     wire::LaneStatus::create(builder, &args)
 }

@@ -212,3 +212,11 @@ fn to_wire<'a, 'b>(
     }
     (!tables.is_empty()).then(|| builder.create_vector(&tables))
 }
+
+impl TopicConfig {
+    /// The config that creates a topic in a pool of reserved cores. It needs AlterConfigs on the cluster.
+    #[must_use]
+    pub fn pool(name: &str) -> Self {
+        Self { name: crate::pool::POOL_CONFIG.into(), value: name.into() }
+    }
+}

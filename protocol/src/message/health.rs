@@ -7,11 +7,13 @@ use super::{
     BROKERS_MAX, BucketActivity, TABLES_MAX, check, message, read_root, read_root_within, sealed,
 };
 use crate::generated::health as wire;
-use crate::ids::BrokerId;
+use crate::ids::{BrokerId, LaneId, ShardId};
 use crate::malformed::MalformedError;
 
 /// Maximum number of findings in one answer.
 pub const FINDINGS_MAX: usize = 32;
+/// Maximum number of [`TopicLoad`]s in one answer.
+pub const TOPIC_LOADS_MAX: usize = 128;
 
 /// Request for the health of the cluster. A broker answers it also without a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -81,6 +83,22 @@ tables! {
         is_reachable: bool,
     };
 
+    /// The traffic of a topic in one lane of the answering broker: per second, over about 5 s.
+    TopicLoad, TopicLoadArgs {
+        /// Name of the topic.
+        topic: String,
+        /// The lane.
+        lane: LaneId,
+        /// The shard that runs the lane on this broker.
+        shard: ShardId,
+        /// Records appended as leader.
+        records_in: u64,
+        /// Bytes of batches appended as leader.
+        bytes_in: u64,
+        /// Bytes served to consumers.
+        bytes_out: u64,
+    };
+
     /// The health of the cluster, as one broker sees it.
     HealthReply, HealthReplyArgs {
         /// The answering broker.
@@ -94,9 +112,12 @@ tables! {
         uneven_load: String,
         /// `None`: the cluster has no bucket.
         bucket: Option<BucketActivity>,
+        /// The busiest topics of each lane, at most [`TOPIC_LOADS_MAX`]. `None`: the broker is too old to say.
+        topic_loads: Option<Vec<TopicLoad>>,
     } where it {
         it.findings.len() <= FINDINGS_MAX => "health reply: too many findings",
         it.peers.len() <= BROKERS_MAX => "health reply: too many brokers",
+        it.topic_loads.iter().flatten().count() <= TOPIC_LOADS_MAX => "health reply: too many topics",
     };
 }
 
@@ -128,5 +149,5 @@ impl HealthReply {
 message!(Health);
 
 messages! {
-    HealthReply: FINDINGS_MAX + BROKERS_MAX,
+    HealthReply: FINDINGS_MAX + BROKERS_MAX + TOPIC_LOADS_MAX,
 }

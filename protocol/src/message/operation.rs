@@ -284,6 +284,12 @@ pub enum FailedPrecondition {
          until `corelog cluster status` shows it repaired"
     )]
     ReplicaDamaged { lane: LaneId, broker: BrokerId },
+    /// The broker's pools keep the replica off the chosen disk.
+    #[error(
+        "the pools of broker {broker} keep lane {lane} off that disk: choose another, or remove \
+         `data` from its `pools` and restart it"
+    )]
+    DiskReserved { lane: LaneId, broker: BrokerId },
     /// The program of this broker supports only this cluster version.
     #[error(
         "broker {broker} supports only cluster version {version}: install the new release there, and restart it"
@@ -339,6 +345,7 @@ impl FailedPrecondition {
             Self::BrokerTooOld { broker, version } => (29, 0, broker.0, version),
             Self::OnlyCopyDamaged { lane, broker } => (30, lane.0, broker.0, 0),
             Self::ReplicaDamaged { lane, broker } => (31, lane.0, broker.0, 0),
+            Self::DiskReserved { lane, broker } => (40, lane.0, broker.0, 0),
         }
     }
 
@@ -386,6 +393,7 @@ impl FailedPrecondition {
             29 => Self::BrokerTooOld { broker, version: entries },
             30 => Self::OnlyCopyDamaged { lane, broker },
             31 => Self::ReplicaDamaged { lane, broker },
+            40 => Self::DiskReserved { lane, broker },
             _ => return Err(MalformedError::new("operate: no such obstacle")),
         };
         check(obstacle.to_wire() == parts, "operate: an obstacle that cannot be")?;

@@ -75,7 +75,11 @@ fn messages_at_all_limits_decode() {
     let control = control_of(&reply);
     assert!(control.len() < 1 << 19);
     assert_eq!(TopicDescribeReply::decode(&control).unwrap(), reply);
-    let at = ReplicaPlace { lane: LaneId(u32::MAX), broker: BrokerId(u32::MAX) };
+    let at = ReplicaPlace {
+        lane: LaneId(u32::MAX),
+        broker: BrokerId(u32::MAX),
+        shard: Some(ShardId(7)),
+    };
     let mut crowded = reply;
     crowded.topic.replica_places = vec![at; REPLICA_PLACES_MAX];
     assert_eq!(TopicDescribeReply::decode(&control_of(&crowded)).unwrap(), crowded);

@@ -255,6 +255,9 @@ fn topic_to_wire<'b>(
     // Empty lists are left out. A broker without a cluster thus answers as versions before clusters did.
     let brokers = brokers_to_wire(&topic.brokers, builder);
     let replica_places = replicas_to_wire(&topic.replica_places, builder);
+    let shards: Vec<u16> =
+        topic.replica_places.iter().map_while(|place| Some(place.shard?.0)).collect();
+    let replica_shards = (!shards.is_empty()).then(|| builder.create_vector(&shards));
     let args = wire::TopicInfoArgs {
         id: topic.id.0,
         name: Some(builder.create_string(&topic.name)),
@@ -268,6 +271,7 @@ fn topic_to_wire<'b>(
         me: topic.brokers.me.0,
         replica_places,
         has_bucket: topic.has_bucket,
+        replica_shards,
     };
     wire::TopicInfo::create(builder, &args)
 }

@@ -14,7 +14,8 @@ pub(super) fn disks_of(status: &ClusterStatusReply, broker: &BrokerStatus) -> Op
                 .then_some((lane.lane, files.bytes.or(lane.bytes()).unwrap_or(0)))
         };
         let replicas = status.lanes.iter().filter_map(size_here).collect();
-        Some(Disk { number: disk.disk, free_bytes: disk.free_bytes?, replicas })
+        let pool = broker.layout().pool_of_disk(disk.disk);
+        Some(Disk { number: disk.disk, free_bytes: disk.free_bytes?, replicas, pool })
     };
     let working = broker.disks.iter().filter(|disk| !disk.has_failed);
     working.map(disk).collect::<Option<_>>().map(Disks).filter(|_| !broker.disks.is_empty())
@@ -42,7 +43,8 @@ pub(super) fn plan_disk_balance(status: &ClusterStatusReply) -> Result<Vec<Opera
             _ if !unfinished.is_empty() => steps.extend(unfinished),
             None => unknown = Some(NoPlan::SpaceNotKnown { broker }),
             Some(mut disks) => {
-                while let Some((lane, disk)) = disks.next_move(|_| true) {
+                let pool_of = |lane| status.lane(lane)?.class.purpose.pool();
+                while let Some((lane, disk)) = disks.next_move(|_| true, pool_of) {
                     let mut replicas = disks.0.iter().flat_map(|disk| &disk.replicas);
                     let bytes = replicas.find(|(id, _)| *id == lane).map_or(0, |(_, bytes)| *bytes);
                     disks.place(lane, bytes, disk);
@@ -84,7 +86,9 @@ pub fn plan_disk_drain(
     disks.0.retain(|other| other.number != disk);
     for known in lanes {
         let (lane, bytes) = (known.lane, known.bytes().unwrap_or(0));
-        let target = disks.best_for(bytes).filter(|target| target.lacks(bytes) == 0);
+        let target = disks
+            .best_for(known.class.purpose.pool(), bytes)
+            .filter(|target| target.lacks(bytes) == 0);
         let disk = target.ok_or(NoPlan::NoRoom { lane, broker })?.number;
         disks.place(lane, bytes, disk);
         steps.push(Operation::MoveReplica { lane, broker, disk });

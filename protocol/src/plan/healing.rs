@@ -67,7 +67,7 @@ pub fn is_on_dead_disk(status: &ClusterStatusReply, replica: &ReplicaStatus) -> 
 
 /// Whether the replicas are so uneven that the controller should spread them without a command.
 ///
-/// That is so if a lane could use one more rack, or a broker has less than two thirds of its share and could get more.
+/// That is so if a lane could use one more rack or its pool, or a broker has less than two thirds of its share and could get more.
 /// Smaller differences may be the operator's choice. Lanes with one copy move only by a command.
 #[must_use]
 pub fn is_share_due(status: &ClusterStatusReply) -> bool {
@@ -76,13 +76,17 @@ pub fn is_share_due(status: &ClusterStatusReply) -> bool {
         return false;
     }
 
-    let counts = model.count_replicas(|_| true);
+    let counts = model.count_replicas(|lane| lane.pool.is_none());
     let copies_of = |id: BrokerId| counts.get(&id).copied().unwrap_or(0) as u64;
     let copies: u64 = model.candidates.iter().map(|id| copies_of(*id)).sum();
     let cores: u64 = model.candidates.iter().map(|id| model.cores(*id)).sum();
     let is_short = |id: BrokerId| 3 * copies_of(id) * cores < 2 * copies * model.cores(id);
     let may_level = model.candidates.iter().any(|id| is_short(*id));
-    model.next_rack_move().is_some() || may_level && model.next_leveling_move(is_short).is_some()
+    let is_outside_pool =
+        model.next_move_into_pool().is_some() || model.next_transfer_into_pool().is_some();
+    is_outside_pool
+        || model.next_rack_move().is_some()
+        || may_level && model.next_leveling_move(None, is_short).is_some()
 }
 
 /// The next steps of [`plan_balance`](super::plan_balance), without those between the disks of a broker.
@@ -150,7 +154,10 @@ impl Model {
     fn rebuild_on_other_disk(&mut self, known: &LaneStatus, broker: BrokerId) -> Option<Operation> {
         let (lane, bytes) = (known.lane, known.bytes().unwrap_or(0));
         let disks = self.disks.get_mut(&broker).filter(|_| self.candidates.contains(&broker))?;
-        let disk = disks.best_for(bytes).filter(|disk| disk.lacks(bytes) == 0)?.number;
+        let disk = disks
+            .best_for(known.class.purpose.pool(), bytes)
+            .filter(|disk| disk.lacks(bytes) == 0)?
+            .number;
         disks.place(lane, bytes, disk);
         Some(Operation::MoveReplica { lane, broker, disk })
     }

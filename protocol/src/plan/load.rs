@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{Lane, Model};
 use crate::ids::{BrokerId, LaneId, ShardId};
+use crate::pool::PoolName;
 
 /// Load differences per core below this are ignored: 64 KiB per second, or 16 requests per second.
 const LOAD_NOISE: u64 = 64 << 10;
@@ -20,7 +21,8 @@ type Transfers = BTreeMap<Core, Vec<(LaneId, Core)>>;
 impl Model {
     /// The core on which the broker would lead the lane.
     pub(super) fn core(&self, lane: LaneId, broker: BrokerId) -> Core {
-        (broker, lane.shard(self.cores(broker) as u16))
+        let class = self.lanes.get(&lane).map(|known| known.class).unwrap_or_default();
+        (broker, self.layout(broker).shard_of(lane, class))
     }
 
     /// Broker that a lane's load counts for: its preferred leader, or the current one while that broker cannot lead.
@@ -57,7 +59,9 @@ impl Model {
         let mut transfers = Transfers::new();
         for (id, lane) in &self.lanes {
             let Some((from, others)) = lane.replicas.split_first() else { continue };
-            let targets = others.iter().filter(|to| self.candidates.contains(to));
+            let targets = others
+                .iter()
+                .filter(|to| self.candidates.contains(to) && self.is_in_pool(*id, **to));
             let known = transfers.entry(self.core(*id, *from)).or_default();
             known.extend(targets.map(|to| (*id, self.core(*id, *to))));
         }
@@ -66,10 +70,11 @@ impl Model {
 
     /// Next transfer that relieves one of the most loaded cores. The higher load of the two cores must fall by at
     /// least a tenth of the maximum. So no transfer is undone by the next, and the sequence ends.
-    pub(super) fn next_load_transfer(&self) -> Option<(LaneId, BrokerId)> {
+    pub(super) fn next_load_transfer(&self, pool: Option<PoolName>) -> Option<(LaneId, BrokerId)> {
         let loads = self.loads();
         let transfers = self.transfers();
         let mut by_load: Vec<(Core, u64)> = loads.clone().into_iter().collect();
+        by_load.retain(|((broker, shard), _)| self.layout(*broker).pool_of(*shard) == pool);
         by_load.sort_by_key(|(_, load)| Reverse(*load));
         let most = by_load.first()?.1;
         let tenth = most.div_ceil(10).max(LOAD_NOISE);

@@ -9,6 +9,7 @@ mod concurrency;
 mod disks;
 mod healing;
 mod load;
+mod pools;
 mod resize;
 mod standing;
 
@@ -22,7 +23,8 @@ pub use standing::{PlannedTransfer, Standing, bytes_left, planned_transfers, sta
 
 use crate::disk_balance::Disks;
 use crate::ids::{BrokerId, LaneId};
-use crate::message::{ClusterStatusReply, LaneStatus, Operation};
+use crate::message::{BrokerStatus, ClusterStatusReply, LaneStatus, Operation};
+use crate::pool::{FIRST_LANES_MAX, LaneClass, PoolName};
 
 /// Reason for which there is no plan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -191,9 +193,10 @@ pub fn plan_removal(
 ///  2. Leadership: lanes are transferred until no transfer relieves one of the busiest cores by a tenth. Load is
 ///     measured by the lanes' leaders. In an idle cluster, the preferred leaders are spread evenly instead.
 ///  3. New lanes: if there are fewer lanes than cores, each broker with a core that leads no lane gets one new lane per
-///     shard.
+///     shard. Only the first eight ordinary cores of a broker count.
 ///  4. Disks: replicas move between the disks of each broker until these are about equally full.
 ///
+/// The lanes of a pool go to the brokers that have it, and are leveled among those.
 /// Dead and draining brokers keep their replicas and get no new ones.
 ///
 /// # Errors
@@ -220,9 +223,7 @@ fn plan_brokers(
     let mut steps: Vec<Operation> =
         status.lanes.iter().filter_map(unfinished_reassignment).collect();
     steps.extend(model.finish_moves_of_only_copies());
-    while let Some((lane, from, to)) =
-        model.next_rack_move().or_else(|| model.next_leveling_move(|_| true))
-    {
+    while let Some((lane, from, to)) = model.next_move() {
         if steps.len() >= steps_max {
             return Ok(steps);
         }
@@ -244,6 +245,11 @@ fn plan_brokers(
         model.put(lane, at, to);
         steps.push(model.replace(lane));
     }
+    while steps.len() < steps_max
+        && let Some((lane, to)) = model.next_transfer_into_pool()
+    {
+        steps.push(model.transfer(lane, to));
+    }
     if !model.is_loaded() {
         while steps.len() < steps_max
             && let Some(moves) = model.next_leadership_chain()
@@ -256,7 +262,7 @@ fn plan_brokers(
         return if steps.is_empty() { Err(NoPlan::LoadNotKnown { lane }) } else { Ok(steps) };
     } else {
         while steps.len() < steps_max
-            && let Some((lane, to)) = model.next_load_transfer()
+            && let Some((lane, to)) = model.pools().find_map(|pool| model.next_load_transfer(pool))
         {
             steps.push(model.transfer(lane, to));
         }
@@ -284,15 +290,18 @@ fn cancellation(lane: &LaneStatus) -> Operation {
 /// State of the cluster after the steps planned so far.
 struct Model {
     lanes: BTreeMap<LaneId, Lane>,
-    racks: BTreeMap<BrokerId, String>,
-    shards: BTreeMap<BrokerId, usize>,
+    brokers: BTreeMap<BrokerId, BrokerStatus>,
     /// Brokers that may get replicas and leadership: alive and not draining.
     candidates: Vec<BrokerId>,
     /// The disks of the brokers that have reported them.
     disks: BTreeMap<BrokerId, Disks>,
 }
 
+#[derive(Default)]
 struct Lane {
+    class: LaneClass,
+    /// `None` also if no broker has the lane's pool any more.
+    pool: Option<PoolName>,
     replicas: Vec<BrokerId>,
     leader: Option<BrokerId>,
     /// Load on the leader, bytes per second. None: unknown.
@@ -309,17 +318,21 @@ impl Model {
         let lane = |lane: &LaneStatus| {
             let replicas = lane.replicas.iter().map(|it| it.broker).collect();
             let load = lane.load.map(|load| load.load);
+            let exists = |pool: &PoolName| {
+                status.brokers.iter().any(|broker| broker.layout().shard_count(Some(*pool)) > 0)
+            };
+            let pool = lane.class.purpose.pool().filter(exists);
+            let bytes = lane.bytes().unwrap_or(0);
             (
                 lane.lane,
-                Lane { replicas, leader: lane.leader, load, bytes: lane.bytes().unwrap_or(0) },
+                Lane { class: lane.class, pool, replicas, leader: lane.leader, load, bytes },
             )
         };
         let may_have =
             status.brokers.iter().filter(|it| it.is_alive == Some(true) && !it.is_draining);
         Ok(Self {
             lanes: status.lanes.iter().map(lane).collect(),
-            racks: status.brokers.iter().map(|it| (it.id, it.rack.clone())).collect(),
-            shards: status.brokers.iter().map(|it| (it.id, usize::from(it.shards))).collect(),
+            brokers: status.brokers.iter().map(|broker| (broker.id, broker.clone())).collect(),
             candidates: may_have.map(|it| it.id).collect(),
             disks: status
                 .brokers
@@ -329,13 +342,13 @@ impl Model {
         })
     }
 
-    /// `count` per core of the broker, as a fixed-point number with 40 fractional bits.
+    /// `count` per ordinary core of the broker, as a fixed-point number with 40 fractional bits.
     fn per_core(&self, count: usize, broker: BrokerId) -> u64 {
-        ((count as u64) << 40) / self.cores(broker)
+        self.per_core_of(None, count, broker)
     }
 
     fn cores(&self, broker: BrokerId) -> u64 {
-        self.shards.get(&broker).map_or(1, |shards| *shards as u64).max(1)
+        self.layout(broker).ordinary_shards().into()
     }
 
     /// Number of each broker's replicas in the chosen lanes. One pass serves all brokers.
@@ -359,13 +372,13 @@ impl Model {
         held.filter(|(other, _)| self.core(**other, broker) == self.core(id, broker)).count()
     }
 
-    /// Number of lanes whose preferred leader is this broker. Includes lanes with a single replica.
+    /// Number of ordinary lanes whose preferred leader is this broker. Includes lanes with a single replica.
     fn leads(&self, broker: BrokerId) -> usize {
-        self.lanes.values().filter(|lane| lane.replicas.first() == Some(&broker)).count()
+        self.ordinary_lanes().filter(|lane| lane.replicas.first() == Some(&broker)).count()
     }
 
     fn rack(&self, broker: BrokerId) -> Option<&String> {
-        self.racks.get(&broker).filter(|rack| !rack.is_empty())
+        self.brokers.get(&broker).map(|known| &known.rack).filter(|rack| !rack.is_empty())
     }
 
     /// Number of the lane's replicas in the rack of `target`, without the one on `source`. 0 if `target` has no rack.
@@ -378,15 +391,16 @@ impl Model {
     /// The best broker for a further replica of the lane, or for one that replaces the replica on `source`.
     fn best_target(&self, id: LaneId, source: Option<BrokerId>) -> Option<BrokerId> {
         let lane = self.lanes.get(&id)?;
-        let copies = self.count_replicas(|_| true);
+        let copies = self.count_replicas(|other| other.pool == lane.pool);
         let follows = self.count_replicas(|other| other.replicas.first() == lane.replicas.first());
         let free = self.candidates.iter().filter(|place| !lane.replicas.contains(place));
         free.copied().min_by_key(|place| {
-            let with_new = self.per_core(copies.get(place).unwrap_or(&0) + 1, *place);
+            let with_new = self.per_core_of(lane.pool, copies.get(place).unwrap_or(&0) + 1, *place);
             let is_full = !self.has_room(lane, *place);
             (
                 is_full,
                 self.in_rack(lane, source, *place),
+                !self.is_in_pool(id, *place),
                 with_new,
                 follows.get(place).copied(),
                 *place,
@@ -405,7 +419,7 @@ impl Model {
     /// False if the broker is known to have no disk with room for the lane.
     fn has_room(&self, lane: &Lane, broker: BrokerId) -> bool {
         let fits = |disks: &Disks| {
-            disks.best_for(lane.bytes).is_some_and(|disk| disk.lacks(lane.bytes) == 0)
+            disks.best_for(lane.pool, lane.bytes).is_some_and(|disk| disk.lacks(lane.bytes) == 0)
         };
         self.disks.get(&broker).is_none_or(fits)
     }
@@ -417,7 +431,7 @@ impl Model {
             return Err(NoPlan::NoRoom { lane: id, broker });
         }
         if let Some(disks) = self.disks.get_mut(&broker)
-            && let Some(number) = disks.best_for(lane.bytes).map(|disk| disk.number)
+            && let Some(number) = disks.best_for(lane.pool, lane.bytes).map(|disk| disk.number)
         {
             disks.place(id, lane.bytes, number);
         }
@@ -446,12 +460,17 @@ impl Model {
     /// A broker with a core that leads no lane, if there are fewer lanes than cores.
     fn next_broker_for_lanes(&self) -> Option<BrokerId> {
         let copies = self.replicas_per_lane();
-        let shards = |id: &BrokerId| self.shards.get(id).copied().unwrap_or_default();
+        let shards = |id: &BrokerId| self.first_lanes(*id);
         let cores: usize = self.candidates.iter().map(shards).sum();
-        if copies == 0 || self.candidates.len() < copies || self.lanes.len() >= cores {
+        if copies == 0 || self.candidates.len() < copies || self.ordinary_lanes().count() >= cores {
             return None;
         }
         self.candidates.iter().copied().find(|id| self.leads(*id) < shards(id))
+    }
+
+    /// Number of lanes that the broker should lead even without partitions.
+    fn first_lanes(&self, broker: BrokerId) -> usize {
+        self.layout(broker).ordinary_shards().min(FIRST_LANES_MAX).into()
     }
 
     fn replicas_per_lane(&self) -> usize {
@@ -462,11 +481,11 @@ impl Model {
     fn grow(&mut self, broker: BrokerId) -> Operation {
         let copies = self.replicas_per_lane();
         let mut last = self.lanes.keys().last().copied().unwrap_or(LaneId(0));
-        for _ in 0..self.shards.get(&broker).copied().unwrap_or(1) {
+        for _ in 0..self.first_lanes(broker) {
             last = LaneId(last.0 + 1);
             self.lanes.insert(
                 last,
-                Lane { replicas: vec![broker], leader: Some(broker), load: None, bytes: 0 },
+                Lane { replicas: vec![broker], leader: Some(broker), ..Lane::default() },
             );
             for _ in 1..copies {
                 let Some(next) = self.best_target(last, None) else { break };
@@ -482,7 +501,15 @@ impl Model {
     fn next_leader(&self, id: LaneId, source: BrokerId) -> Option<BrokerId> {
         let others = self.lanes.get(&id)?.replicas.iter().filter(|it| **it != source);
         let may_lead = others.filter(|it| self.candidates.contains(it));
-        may_lead.copied().min_by_key(|it| (self.per_core(self.leads(*it) + 1, *it), *it))
+        may_lead.copied().min_by_key(|to| {
+            (!self.is_in_pool(id, *to), self.per_core(self.leads(*to) + 1, *to), *to)
+        })
+    }
+
+    /// Next replica to move. Racks protect records and pools only their latency, so racks come first.
+    fn next_move(&self) -> Option<(LaneId, BrokerId, BrokerId)> {
+        let leveling = || self.pools().find_map(|pool| self.next_leveling_move(pool, |_| true));
+        self.next_rack_move().or_else(|| self.next_move_into_pool()).or_else(leveling)
     }
 
     /// Next replica to move out of a crowded rack: lane, source and target. Lanes get so while a rack is down.
@@ -510,19 +537,24 @@ impl Model {
     /// the new one. Prefers the fullest source, the emptiest target, and replicas that do not lead.
     fn next_leveling_move(
         &self,
+        pool: Option<PoolName>,
         is_target: impl Fn(BrokerId) -> bool,
     ) -> Option<(LaneId, BrokerId, BrokerId)> {
-        let counts = self.count_replicas(|_| true);
+        let counts = self.count_replicas(|lane| lane.pool == pool);
         let copies = |id: &BrokerId| counts.get(id).copied().unwrap_or(0);
-        let now = |id: &BrokerId| self.per_core(copies(id), *id);
-        let with_new = |id: &BrokerId| self.per_core(copies(id) + 1, *id);
+        let now = |id: &BrokerId| self.per_core_of(pool, copies(id), *id);
+        let with_new = |id: &BrokerId| self.per_core_of(pool, copies(id) + 1, *id);
         let (mut fullest, mut emptiest) = (self.candidates.clone(), self.candidates.clone());
         fullest.sort_by_cached_key(|id| std::cmp::Reverse((now(id), *id)));
         emptiest.retain(|id| is_target(*id));
         emptiest.sort_by_cached_key(|id| (with_new(id), *id));
         for from in fullest {
             for &to in emptiest.iter().take_while(|to| with_new(to) < now(&from)) {
-                let could = self.lanes.iter().filter(|(_, lane)| {
+                let of_pool = self
+                    .lanes
+                    .iter()
+                    .filter(|(id, lane)| lane.pool == pool && self.is_in_pool(**id, to));
+                let could = of_pool.filter(|(_, lane)| {
                     let in_rack = |broker| self.in_rack(lane, Some(from), broker);
                     let is_movable = lane.replicas.contains(&from) && !lane.replicas.contains(&to);
                     is_movable && self.has_room(lane, to) && in_rack(to) <= in_rack(from)

@@ -127,6 +127,7 @@ impl Model {
             (
                 self.candidates.contains(it),
                 Reverse(self.in_rack(lane, Some(*it), *it)),
+                self.is_in_pool(id, *it),
                 Reverse((self.per_core(self.copies(*it), *it), *it)),
             )
         })

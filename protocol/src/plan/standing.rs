@@ -258,6 +258,7 @@ mod tests {
             kafka: String::new(),
             disks: Vec::new(),
             cluster_version: 1,
+            pools: Vec::new(),
         };
         let replica = |id| ReplicaStatus {
             broker: BrokerId(id),

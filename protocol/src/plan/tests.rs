@@ -3,6 +3,7 @@
 use super::*;
 use crate::ids::{Epoch, Incarnation};
 use crate::message::{BrokerStatus, DiskStatus, LaneLoad, ReplicaStatus};
+use crate::pool::{LanePurpose, Pool};
 use crate::random::Random;
 
 /// A cluster status. `lanes`: the replicas of each lane, as in "123 231"; the first one leads. `racks`: the rack of
@@ -19,6 +20,7 @@ fn status(lanes: &str, racks: &str) -> ClusterStatusReply {
         kafka: String::new(),
         disks: Vec::new(),
         cluster_version: 1,
+        pools: Vec::new(),
     };
     let lane = |(id, text): (u32, &str)| {
         let brokers = text.chars().filter_map(|digit| digit.to_digit(10)).map(BrokerId);
@@ -613,4 +615,38 @@ fn random_clusters_reach_balance_without_raising_the_maximum_load() {
         assert_eq!(plan_balance(&status), Ok(vec![]), "seed {seed}");
     }
     assert!(transfers > 100, "{transfers}");
+}
+
+/// Gives these brokers a second shard as a pool, to which the last lane belongs.
+fn with_pool(mut status: ClusterStatusReply, brokers: &[usize]) -> ClusterStatusReply {
+    let name = "fast".parse().unwrap();
+    for number in brokers {
+        status.brokers[number - 1].shards = 2;
+        status.brokers[number - 1].pools.push(Pool::new(name, 1));
+    }
+    status.lanes.last_mut().unwrap().class.purpose = LanePurpose::MadeFor(name);
+    status
+}
+
+#[test]
+fn lane_of_a_pool_moves_to_the_brokers_with_the_pool_unless_that_crowds_a_rack() {
+    let mut open = with_pool(status("123 234 341 412 123", "----"), &[2, 3, 4]);
+    assert!(is_share_due(&open));
+    balance(&mut open);
+    assert_eq!(counts(&open, has), [3, 4, 4, 4]);
+    assert!(!has(&open.lanes[4], BrokerId(1)) && !is_share_due(&open));
+
+    let mut racks = with_pool(status("123 214 312 412 123", "abcc"), &[2, 3, 4]);
+    balance(&mut racks);
+    assert!(has(&racks.lanes[4], BrokerId(1)));
+    assert_ne!(racks.lanes[4].preferred(), Some(BrokerId(1)));
+}
+
+#[test]
+fn lost_replica_of_a_pool_is_rebuilt_in_the_pool_if_possible() {
+    let lost = [(LaneId(2), BrokerId(3))].into();
+    for (brokers, expected) in [(&[1, 2, 3, 5][..], "2:125"), (&[1, 2, 3], "2:124")] {
+        let status = with_pool(status("125 123", "-----"), brokers);
+        assert_eq!(text(&plan_repair(&status, &lost).unwrap().steps), expected);
+    }
 }

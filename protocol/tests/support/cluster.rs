@@ -2,6 +2,7 @@
 
 use corelog_protocol::ids::*;
 use corelog_protocol::message::*;
+use corelog_protocol::pool::{LaneClass, LanePurpose, Pool};
 
 pub fn cluster_status() -> ClusterStatus {
     ClusterStatus::default()
@@ -23,6 +24,7 @@ pub fn cluster_status_reply() -> ClusterStatusReply {
         kafka: String::new(),
         disks: Vec::new(),
         cluster_version: 0,
+        pools: Vec::new(),
     };
     let replica = |id, behind| ReplicaStatus {
         broker: BrokerId(id),
@@ -126,6 +128,16 @@ pub fn operate_pause_healing() -> Operate {
 pub fn cluster_status_reply_healing() -> ClusterStatusReply {
     let healing = HealingStatus { state: HealingState::Waiting, replicas_lost: 4, wait_ms: 90_000 };
     ClusterStatusReply { healing: Some(healing), ..cluster_status_reply() }
+}
+
+pub fn cluster_status_reply_pools() -> ClusterStatusReply {
+    let mut status = cluster_status_reply();
+    let name = "fast".parse().unwrap();
+    status.brokers[0].shards = 3;
+    status.brokers[0].pools.push(Pool { name, shards: 2, lanes: vec![LaneId(1)], disk: Some(1) });
+    status.lanes[0].class.purpose = LanePurpose::GivenTo(name);
+    status.lanes[1].class = LaneClass { purpose: LanePurpose::MadeFor(name), skipped: 1 };
+    status
 }
 
 pub fn operate() -> Operate {

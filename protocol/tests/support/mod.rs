@@ -399,7 +399,8 @@ pub fn topic_describe_reply_cluster() -> TopicDescribeReply {
             broker(3, "192.0.2.3:7422"),
         ],
     };
-    let at = |lane, broker| ReplicaPlace { lane: LaneId(lane), broker: BrokerId(broker) };
+    let at =
+        |lane, broker| ReplicaPlace { lane: LaneId(lane), broker: BrokerId(broker), shard: None };
     topic.replica_places = vec![at(1, 3), at(1, 1), at(1, 2), at(2, 1), at(2, 2), at(2, 3)];
     TopicDescribeReply { topic }
 }
@@ -500,12 +501,25 @@ pub fn health_reply() -> HealthReply {
         findings: vec![finding],
         peers: vec![peer],
         uneven_load: String::new(),
+        topic_loads: None,
         bucket: None,
     }
 }
 
 pub fn health_reply_uneven() -> HealthReply {
     HealthReply { uneven_load: "a/0 and b/0 share lane 1".into(), ..health_reply() }
+}
+
+pub fn health_reply_topics() -> HealthReply {
+    let load = TopicLoad {
+        topic: "ticks".into(),
+        lane: LaneId(5),
+        shard: ShardId(2),
+        records_in: 3,
+        bytes_in: 400,
+        bytes_out: 800,
+    };
+    HealthReply { topic_loads: Some(vec![load]), ..health_reply() }
 }
 
 pub fn client_list() -> ClientList {
@@ -648,7 +662,7 @@ macro_rules! for_each_message {
         $call!(Space: space);
         $call!(SpaceReply: space_reply, space_reply_files);
         $call!(Health: health);
-        $call!(HealthReply: health_reply, health_reply_uneven, health_reply_bucket);
+        $call!(HealthReply: health_reply, health_reply_uneven, health_reply_bucket, health_reply_topics);
         $call!(BucketStatus: bucket_status);
         $call!(BucketStatusReply: bucket_status_reply, bucket_status_reply_none);
         $call!(BucketOperate: bucket_operate, bucket_operate_attach);
@@ -695,7 +709,7 @@ macro_rules! for_each_message {
         $call!(TransactionProducers: transaction_producers);
         $call!(TransactionProducersReply: transaction_producers_reply);
         $call!(ClusterStatus: cluster_status, cluster_status_page);
-        $call!(ClusterStatusReply: cluster_status_reply, cluster_status_reply_members, cluster_status_reply_load, cluster_status_reply_files, cluster_status_reply_healing);
+        $call!(ClusterStatusReply: cluster_status_reply, cluster_status_reply_members, cluster_status_reply_load, cluster_status_reply_files, cluster_status_reply_healing, cluster_status_reply_pools);
         $call!(Operate: operate, operate_drain, operate_replace, operate_remove, operate_add_lanes, operate_set_replicas, operate_move_replica, operate_erase, operate_set_copy_rate, operate_upgrade, operate_pause_healing);
         $call!(OperateReply: operate_reply, operate_reply_obstacle);
     };

@@ -31,6 +31,7 @@ pub enum Detail {
     Topic(ShortName),
     /// A user or a role.
     Principal(ShortName),
+    Pool(ShortName),
 }
 
 /// The start of a name from a client. It lies inline, so that a refusal never allocates, and stays `Copy`.
@@ -101,6 +102,7 @@ impl fmt::Display for Refusal {
         match &self.detail {
             Detail::None | Detail::Denied(_) => {}
             Detail::Config(name) => write!(f, "config {name:?}: ")?,
+            Detail::Pool(name) => write!(f, "pool {name:?}: ")?,
             Detail::Topic(name) => write!(f, "topic {name:?}: ")?,
             Detail::Principal(name) => write!(f, "principal {name:?}: ")?,
         }

@@ -141,6 +141,9 @@ pub enum Bug {
     /// Healing never rebuilds the replicas of one lane.
     /// Rule of `check/healing.rs` (I26): in the end, no lane depends on a dead broker.
     HealingForgetsLane,
+    /// Topics without a pool are also placed in the lanes of pools.
+    /// Rule of `check/pools.rs`: a lane that was made for a pool has only that pool's topics.
+    PlacementIgnoresPools,
 
     // Consumer groups.
     /// A member of a group gains a partition that another member still owns.
@@ -308,6 +311,9 @@ impl Bug {
         Bug::LeaderWithMissingEntries,
         Bug::AckBeforeLogComparison,
     ];
+
+    /// Bugs of pools, caught by `simulate --pools`.
+    pub const POOLS: &[Bug] = &[Bug::PlacementIgnoresPools];
 
     /// Bugs of erasure, caught by `simulate --growth`.
     pub const GROWTH: &[Bug] = &[Bug::ErasureSkipsReusedFiles];

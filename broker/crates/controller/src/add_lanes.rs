@@ -3,24 +3,31 @@
 //! As for the initial lanes ([`super::boot`]), the leader is given and the other replicas rotate from lane to lane.
 //! They go to racks without a replica first, then to brokers with the fewest replicas per core.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_protocol::ids::{BrokerId, LaneId};
-use corelog_protocol::message::Operation;
+use corelog_protocol::message::{LANES_MAX, Operation};
+use corelog_protocol::pool::{FIRST_LANES_MAX, PoolName};
 
 use super::broker::BrokerRecord;
 use super::command::Command;
 use super::lane::{LaneRecord, LaneReplica};
 use super::operation::Observed;
-use super::state::State;
+use super::state::{Outcome, State};
 use super::usage::Usage;
 
 /// Lanes are added when each one has so many partitions.
 const FULL_LANE_PARTITIONS: u32 = 256;
 /// Lanes are added for partitions only up to this number. Each one costs flushes.
 const LANES_FOR_PARTITIONS_MAX: usize = 48;
+/// While some shards lead no lane, the lanes are doubled at this mean number of partitions.
+const SPREAD_AT_PARTITIONS: usize = 64;
+/// Lanes that [`spread`] adds with one command. Each one costs a pass over all lanes.
+const SPREAD_LANES_MAX: usize = 64;
+/// Free space that [`spread`] needs for a replica, unless its segments are smaller: enough for the first ones.
+const SPREAD_BYTES_PER_REPLICA: u64 = 32 << 20;
 
 /// Replicas of a new lane: the wanted number, but no more than the largest replica set has now.
 pub(crate) fn replication_factor(state: &State) -> usize {
@@ -31,30 +38,144 @@ pub(crate) fn replication_factor(state: &State) -> usize {
 }
 
 /// The operation that gives each shard of the broker a lane to lead, if the broker has got more shards.
+/// Only [`FIRST_LANES_MAX`] ordinary shards of each broker count. Further ones are left to [`for_topic`].
 ///
 /// Nothing is added once there are as many lanes as shards, however the leaders are spread. A broker without replicas is
 /// new or about to be removed, and is left to the operator.
 pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation> {
     let has_replicas = |id| state.lanes().iter().any(|lane| lane.replica(id).is_some());
-    let mut idle: Vec<bool> = vec![true; usize::from(broker.shards)];
-    let shard_of = |lane: LaneId| usize::from(lane.shard(broker.shards).0);
-    for lane in state.lanes().iter().filter(|lane| lane.preferred_leader() == broker.id) {
-        idle[shard_of(lane.id)] = false;
-    }
-    if !idle.contains(&true) || !has_replicas(broker.id) {
+    let wanted =
+        |record: &BrokerRecord| usize::from(record.layout().ordinary_shards().min(FIRST_LANES_MAX));
+    let layout = broker.layout();
+    let led = state.lanes_for(None).filter(|lane| lane.preferred_leader() == broker.id);
+    let mut leading: BTreeSet<_> = led.map(|lane| lane.shard_in(layout)).collect();
+    if leading.len() >= wanted(broker) || !has_replicas(broker.id) {
         return None;
     }
+
     let others = state.brokers().filter(|other| other.id != broker.id && has_replicas(other.id));
-    let shards: usize = others.chain([broker]).map(|record| usize::from(record.shards)).sum();
-    let mut up_to = LaneId(state.lanes().len() as u32);
-    if up_to.0 as usize >= shards {
+    if state.lanes_for(None).count() >= others.chain([broker]).map(wanted).sum() {
         return None;
     }
-    while idle.contains(&true) {
+
+    let class = state.class_of_next_lane(None);
+    let mut up_to = LaneId(state.lanes().len() as u32);
+    while leading.len() < wanted(broker) {
         up_to = LaneId(up_to.0 + 1);
-        idle[shard_of(up_to)] = false;
+        leading.insert(layout.shard_of(up_to, class));
     }
     Some(Operation::AddLanes { broker: broker.id, up_to })
+}
+
+/// The command that gives lanes to further shards, before an ordinary topic gets so many partitions in all.
+///
+/// A large host begins with few lanes, which share their flushes. But a partition never leaves its
+/// lane, so a topic reaches all cores only if their lanes exist first.
+pub fn for_topic(
+    state: &State,
+    observed: Observed<'_>,
+    limits: LaneLimits,
+    partitions: u32,
+) -> Option<Command> {
+    let count = state.lanes_for(None).count();
+    let held: u32 = state.lanes_for(None).map(|lane| state.partition_count_of(lane.id)).sum();
+    let is_crowded = held as usize >= SPREAD_AT_PARTITIONS * count;
+    let useful = (partitions as usize).max(if is_crowded { 2 * count } else { 0 });
+    if useful <= count {
+        return None;
+    }
+
+    let brokers = settled_brokers(state, observed)?;
+    spread(state, observed.usage, limits, &brokers, None, useful.min(shard_total(&brokers, None)))
+}
+
+/// The command that brings the lanes for a pool, or the ordinary ones, nearer to the `wanted` number.
+/// `None` if there are enough, or if brokers or disk space are lacking.
+pub(crate) fn spread(
+    state: &State,
+    usage: &Usage,
+    limits: LaneLimits,
+    brokers: &[&BrokerRecord],
+    pool: Option<PoolName>,
+    wanted: usize,
+) -> Option<Command> {
+    let missing = wanted.saturating_sub(state.lanes_for(pool).count());
+    let count = missing.min(SPREAD_LANES_MAX).min(LANES_MAX.saturating_sub(state.lanes().len()));
+    if count == 0 {
+        return None;
+    }
+    let command = |first, lanes| match pool {
+        Some(pool) => Command::PoolLanesAdd { pool, first, lanes },
+        None => Command::LanesAdd { first, lanes },
+    };
+
+    let first = LaneId(state.lanes().len() as u32 + 1);
+    let mut grown = state.clone();
+    let mut lanes = Vec::new();
+    for id in (first.0..).map(LaneId).take(count) {
+        let leader = next_leader(&grown, brokers, pool, id)?;
+        let others: Vec<_> =
+            brokers.iter().copied().filter(|other| other.id != leader.id).collect();
+        let sets = new_replica_sets(&grown, usage, pool, leader, &others, id)?;
+        lanes.extend(sets.iter().cloned());
+        // A command that must fail would be proposed again and again.
+        if grown.apply(&command(id, sets)) != Outcome::Applied {
+            return None;
+        }
+    }
+
+    let bytes = limits.bytes_per_replica.min(SPREAD_BYTES_PER_REPLICA);
+    have_room(state, usage, brokers, &lanes, bytes).then(|| command(first, lanes))
+}
+
+/// The broker on which the new lane's shard leads the fewest lanes, and then the one that leads the fewest per core.
+fn next_leader<'a>(
+    state: &State,
+    brokers: &[&'a BrokerRecord],
+    pool: Option<PoolName>,
+    id: LaneId,
+) -> Option<&'a BrokerRecord> {
+    let class = state.class_of_next_lane(pool);
+    let with_pool = brokers.iter().copied().filter(|broker| broker.layout().shard_count(pool) > 0);
+    with_pool.min_by_key(|broker| {
+        let layout = broker.layout();
+        let shard = layout.shard_of(id, class);
+        let led = || state.lanes_for(pool).filter(|lane| lane.preferred_leader() == broker.id);
+        let on_shard = led().filter(|lane| lane.shard_in(layout) == shard).count();
+        (on_shard, (led().count() << 16) / usize::from(layout.shard_count(pool)))
+    })
+}
+
+pub(crate) fn shard_total(brokers: &[&BrokerRecord], pool: Option<PoolName>) -> usize {
+    brokers.iter().map(|broker| usize::from(broker.layout().shard_count(pool))).sum()
+}
+
+/// The brokers that get lanes for partitions. `None` while one of them is away.
+fn settled_brokers<'a>(state: &'a State, observed: Observed<'a>) -> Option<Vec<&'a BrokerRecord>> {
+    // A broker without replicas is new or about to be removed.
+    let has_replicas =
+        |broker: &&BrokerRecord| state.lanes().iter().any(|lane| lane.replica(broker.id).is_some());
+    let brokers: Vec<&BrokerRecord> = match observed.cluster {
+        Some(_) => observed.candidates(state).filter(has_replicas).collect(),
+        None => vec![observed.own],
+    };
+    // A broker that is restarting would miss its lanes, and its rack their replicas.
+    (brokers.len() >= state.brokers().filter(has_replicas).count()).then_some(brokers)
+}
+
+fn have_room(
+    state: &State,
+    usage: &Usage,
+    brokers: &[&BrokerRecord],
+    lanes: &[Arc<[LaneReplica]>],
+    bytes_per_replica: u64,
+) -> bool {
+    brokers.iter().all(|broker| {
+        let new = lanes.iter().filter(|set| set.iter().any(|replica| replica.broker == broker.id));
+        let needed = bytes_per_replica.saturating_mul(new.count() as u64);
+        let disks = usage.disks(state, broker);
+        disks.0.iter().map(|disk| disk.free_bytes).fold(0, u64::saturating_add) >= needed
+    })
 }
 
 /// Bounds of the lanes that are added for partitions. They are never removed, so they must fit for good.
@@ -78,27 +199,17 @@ pub fn for_many_partitions(
     limits: LaneLimits,
 ) -> Option<Command> {
     let is_full = |lane: &LaneRecord| state.partition_count_of(lane.id) >= FULL_LANE_PARTITIONS;
-    if state.lanes().is_empty() || !state.lanes().iter().all(is_full) {
+    if state.lanes().is_empty() || !state.lanes_for(None).all(is_full) {
         return None;
     }
 
-    // A broker without replicas is new or about to be removed.
-    let has_replicas =
-        |broker: &&BrokerRecord| state.lanes().iter().any(|lane| lane.replica(broker.id).is_some());
-    let leaders: Vec<&BrokerRecord> = match observed.cluster {
-        Some(_) => observed.candidates(state).filter(has_replicas).collect(),
-        None => vec![observed.own],
-    };
-    // A broker that is restarting would miss its lanes, and its rack their replicas.
-    if leaders.len() < state.brokers().filter(has_replicas).count() {
-        return None;
-    }
+    let leaders = settled_brokers(state, observed)?;
 
     let per_shard_max =
         limits.led_per_shard.min(limits.replicas_per_shard / replication_factor(state));
-    let shards: usize = leaders.iter().map(|broker| usize::from(broker.shards)).sum();
+    let shards = shard_total(&leaders, None);
     let lanes_max = LANES_FOR_PARTITIONS_MAX.min(shards * per_shard_max);
-    if state.lanes().len() + shards > lanes_max {
+    if state.lanes_for(None).count() + shards > lanes_max {
         return None;
     }
 
@@ -110,19 +221,14 @@ pub fn for_many_partitions(
         let others: Vec<&BrokerRecord> =
             leaders.iter().copied().filter(|other| other.id != leader.id).collect();
         let count = grown.lanes().len() as u32;
-        let up_to = LaneId(count + u32::from(leader.shards));
-        let sets = new_replica_sets(&grown, observed.usage, leader, &others, up_to)?;
+        let up_to = LaneId(count + u32::from(leader.layout().ordinary_shards()));
+        let sets = new_replica_sets(&grown, observed.usage, None, leader, &others, up_to)?;
         lanes.extend(sets.iter().cloned());
         grown.apply(&Command::LanesAdd { first: LaneId(count + 1), lanes: sets });
     }
 
-    let has_room = |broker: &&BrokerRecord| {
-        let new = lanes.iter().filter(|set| set.iter().any(|replica| replica.broker == broker.id));
-        let needed = limits.bytes_per_replica.saturating_mul(new.count() as u64);
-        let disks = observed.usage.disks(state, broker);
-        disks.0.iter().map(|disk| disk.free_bytes).fold(0, u64::saturating_add) >= needed
-    };
-    leaders.iter().all(has_room).then_some(Command::LanesAdd { first, lanes })
+    have_room(state, observed.usage, &leaders, &lanes, limits.bytes_per_replica)
+        .then_some(Command::LanesAdd { first, lanes })
 }
 
 /// Chooses replicas for all missing lanes through `up_to`, the leader first. `None` if there are too few other
@@ -130,13 +236,14 @@ pub fn for_many_partitions(
 pub(crate) fn new_replica_sets(
     state: &State,
     usage: &Usage,
+    pool: Option<PoolName>,
     leader: &BrokerRecord,
     others: &[&BrokerRecord],
     up_to: LaneId,
 ) -> Option<Vec<Arc<[LaneReplica]>>> {
     let count = replication_factor(state);
     let mut copies: BTreeMap<BrokerId, u64> = BTreeMap::new();
-    for replica in state.lanes().iter().flat_map(|lane| lane.replicas.iter()) {
+    for replica in state.lanes_for(pool).flat_map(|lane| lane.replicas.iter()) {
         *copies.entry(replica.broker).or_default() += 1;
     }
 
@@ -157,8 +264,9 @@ pub(crate) fn new_replica_sets(
                     // Ties rotate from lane to lane.
                     let turn = (at + lane as usize) % others.len();
                     let with_it = copies.get(&candidate.id).copied().unwrap_or_default() + 1;
+                    let shards = candidate.layout().shard_count(pool);
                     // Replicas per core, as a fixed-point number.
-                    (in_rack, (with_it << 40) / u64::from(candidate.shards.max(1)), turn)
+                    (in_rack, shards == 0, (with_it << 40) / u64::from(shards.max(1)), turn)
                 })?;
                 set.push(*next);
             }
@@ -169,7 +277,7 @@ pub(crate) fn new_replica_sets(
             }
             let replica = |member: &&BrokerRecord| {
                 let disks = disks.entry(member.id).or_insert_with(|| usage.disks(state, member));
-                let disk = disks.best_for(0)?.number;
+                let disk = disks.best_for(pool, 0)?.number;
                 disks.place(LaneId(lane), 0, disk);
                 Some(LaneReplica { broker: member.id, directory: DirectoryId(disk) })
             };
@@ -201,7 +309,8 @@ mod tests {
         let record = state.broker(BrokerId(leader)).expect("known");
         let others: Vec<&BrokerRecord> =
             state.brokers().filter(|other| other.id != record.id).collect();
-        let sets = new_replica_sets(state, &Usage::default(), record, &others, LaneId(up_to))?;
+        let sets =
+            new_replica_sets(state, &Usage::default(), None, record, &others, LaneId(up_to))?;
         let text = |set: &Arc<[LaneReplica]>| {
             set.iter().map(|replica| replica.broker.to_string()).collect()
         };
@@ -234,7 +343,10 @@ mod tests {
         let state = state("---", 3);
         let record = state.broker(BrokerId(1)).expect("known");
         let other = state.broker(BrokerId(2)).expect("known");
-        assert_eq!(new_replica_sets(&state, &Usage::default(), record, &[other], LaneId(4)), None);
+        assert_eq!(
+            new_replica_sets(&state, &Usage::default(), None, record, &[other], LaneId(4)),
+            None
+        );
         assert_eq!(grown(&state, 1, 3).as_deref(), Some(""), "they are there");
     }
 }

@@ -15,11 +15,12 @@
 //! the two cores has decreased.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{BALANCE_INTERVAL_NS, LOAD_NOISE};
 use corelog_protocol::ids::{BrokerId, LaneId, ShardId};
+use corelog_protocol::pool::PoolName;
 
 use super::command::Command;
 use super::failover::Failover;
@@ -71,7 +72,10 @@ impl Balancer {
         self.next_check = now + self.config.every;
         let before = std::mem::take(&mut self.overloaded);
         let spread = LoadDistribution::of(state, failover, now)?;
-        let overloaded = spread.overloaded(self.config.noise);
+        // Each pool is leveled apart. Otherwise a busy pool would hide an imbalance of the ordinary cores.
+        let pools: BTreeSet<_> = spread.cores.keys().map(|core| pool_of(state, *core)).collect();
+        let overloaded: Vec<Core> =
+            pools.into_iter().flat_map(|pool| spread.overloaded(pool, self.config.noise)).collect();
         let mut lasting = overloaded.iter().filter(|core| before.contains(core));
         let Some((lane, to)) =
             lasting.find_map(|core| spread.best_transfer(*core, self.config.noise))
@@ -139,23 +143,25 @@ impl<'a> LoadDistribution<'a> {
 
     /// The cores within a tenth of the highest load that exceed the lowest by more than a quarter of the mean, the busiest first.
     /// None if the whole cluster is nearly idle: then an operator may have distributed the lanes by number.
-    fn overloaded(&self, noise: u64) -> Vec<Core> {
-        let sum: u128 = self.cores.values().map(|load| u128::from(*load)).sum();
-        let brokers = self.cores.keys().filter(|(_, shard)| *shard == ShardId(0)).count();
+    fn overloaded(&self, pool: Option<PoolName>, noise: u64) -> Vec<Core> {
+        let mut loads = self.cores.clone();
+        loads.retain(|core, _| pool_of(self.state, *core) == pool);
+        let sum: u128 = loads.values().map(|load| u128::from(*load)).sum();
+        let brokers = loads.keys().map(|(broker, _)| broker).collect::<BTreeSet<_>>().len();
         if sum <= u128::from(noise) * brokers as u128 {
             return Vec::new();
         }
 
-        let count = self.cores.len() as u128;
-        let least = self.cores.values().copied().min().unwrap_or(0);
-        let most = self.cores.values().copied().max().unwrap_or(0);
+        let count = loads.len() as u128;
+        let least = loads.values().copied().min().unwrap_or(0);
+        let most = loads.values().copied().max().unwrap_or(0);
         let is_overloaded = |load: u64| {
             let difference = load - least;
             // 4 x difference > mean
             let is_skewed = 4 * u128::from(difference) * count > sum;
             is_skewed && difference > noise && most - load <= most / 10
         };
-        let mut cores: Vec<(&Core, &u64)> = self.cores.iter().collect();
+        let mut cores: Vec<(&Core, &u64)> = loads.iter().collect();
         cores.retain(|(_, load)| is_overloaded(**load));
         cores.sort_by_key(|(_, load)| Reverse(**load));
         cores.into_iter().map(|(core, _)| *core).collect()
@@ -172,7 +178,11 @@ impl<'a> LoadDistribution<'a> {
         let transfers = of_it.flat_map(|cost| {
             let targets = cost.lane.replicas.iter().map(|replica| replica.broker);
             targets.filter(|to| *to != from.0).filter_map(|to| {
-                let gets = self.cores.get(&core_of(self.state, cost.lane.id, to)?)?;
+                let target = core_of(self.state, cost.lane.id, to)?;
+                let gets = self
+                    .cores
+                    .get(&target)
+                    .filter(|_| pool_of(self.state, target) == pool_of(self.state, from))?;
                 let after = gets.saturating_add(cost.load).max(most.saturating_sub(cost.load));
                 Some((after, cost.lane.id, to))
             })
@@ -186,7 +196,11 @@ impl<'a> LoadDistribution<'a> {
 
 /// The core on which the broker would lead the lane.
 fn core_of(state: &State, lane: LaneId, broker: BrokerId) -> Option<Core> {
-    Some((broker, lane.shard(state.broker(broker)?.shards)))
+    Some((broker, state.lane(lane)?.shard_in(state.broker(broker)?.layout())))
+}
+
+fn pool_of(state: &State, (broker, shard): Core) -> Option<PoolName> {
+    state.broker(broker)?.layout().pool_of(shard)
 }
 
 #[cfg(test)]

@@ -4,15 +4,17 @@
 //! brokers 1, 2, 3 with 2 shards each, 2 lanes led per shard: replicas of each lane, the preferred leader first
 //! lane   1   2   3   4 │  5   6   7   8 │  9  10  11  12
 //!       123 132 123 132│ 231 213 231 213│ 312 321 312 321
-//! shard  0   1   0   1 │  0   1   0   1 │  0   1   0   1     `lane_shard` on each broker
+//! shard  0   1   0   1 │  0   1   0   1 │  0   1   0   1     on each broker
 //! ```
-//! Each broker leads one block of consecutive lanes. The length of a block is a multiple of the broker's shard count,
-//! so all its shards lead the same number. The other replicas go to the brokers that follow this leader least so far. So the
+//! Each broker leads one block of consecutive lanes. Its shards lead the same number, but on a large host some
+//! lead none at first. The other replicas go to the brokers that follow this leader least so far. So the
 //! lanes of a broker that fails get leaders on as many brokers as possible.
 
 use std::sync::Arc;
 
 use corelog_base::io::disk::DirectoryId;
+use corelog_base::limits::LANES_PER_SHARD_DEFAULT;
+use corelog_protocol::pool::FIRST_LANES_MAX;
 
 use super::broker::BrokerRecord;
 use super::command::Command;
@@ -28,7 +30,7 @@ pub fn boot_command(brokers: &[&BrokerRecord], lanes_per_shard: u16, replicas: u
         let others = brokers[at + 1..].iter().chain(&brokers[..at]);
         let mut followers: Vec<Follower<'_>> =
             others.map(|broker| Follower { broker, replicas: 0, seconds: 0 }).collect();
-        for _ in 0..u32::from(lanes_per_shard) * u32::from(leader.shards) {
+        for _ in 0..first_lane_count(leader.shards, lanes_per_shard) {
             let lane = lanes.len() as u32;
             let replica = |broker: &BrokerRecord| LaneReplica {
                 broker: broker.id,
@@ -38,6 +40,15 @@ pub fn boot_command(brokers: &[&BrokerRecord], lanes_per_shard: u16, replicas: u
         }
     }
     Command::Boot { lanes }
+}
+
+/// Number of lanes that a broker leads at first. With `lanes_per_shard` 0, a large host begins like a small one.
+fn first_lane_count(shards: u16, lanes_per_shard: u16) -> u32 {
+    if lanes_per_shard > 0 {
+        return u32::from(lanes_per_shard) * u32::from(shards);
+    }
+    let used_shards = shards.min(FIRST_LANES_MAX);
+    u32::from(used_shards * LANES_PER_SHARD_DEFAULT.min(FIRST_LANES_MAX / used_shards))
 }
 
 /// A broker, and its share in the lanes of one leader.
@@ -90,7 +101,6 @@ mod tests {
     use corelog_protocol::ids::{BrokerId, LaneId};
 
     use super::*;
-    use crate::view::lane_shard;
 
     fn broker(id: u32, shards: u16, directories: u16, rack: &str) -> BrokerRecord {
         let plain = BrokerRecord::for_test(BrokerId(id), shards);
@@ -167,7 +177,7 @@ mod tests {
             let mut led: BTreeMap<(u32, u16), u32> = BTreeMap::new();
             for (set, id) in lanes.iter().zip(1..) {
                 let broker = set[0].broker.0;
-                let shard = lane_shard(LaneId(id), shards[broker as usize - 1]);
+                let shard = LaneId(id).shard(shards[broker as usize - 1]);
                 *led.entry((broker, shard.0)).or_default() += 1;
             }
             assert_eq!(led.len(), shards.iter().map(|&count| usize::from(count)).sum::<usize>());

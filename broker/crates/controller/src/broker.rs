@@ -11,6 +11,7 @@ use corelog_protocol::ids::{BrokerId, Incarnation};
 /// Upper limit of a rack name.
 pub use corelog_protocol::message::RACK_BYTES_MAX;
 use corelog_protocol::message::{DISKS_MAX, FailedPrecondition};
+use corelog_protocol::pool::{Pool, ShardLayout};
 
 use crate::access::CertificateNaming;
 use crate::listeners::Listeners;
@@ -18,6 +19,8 @@ use crate::nodes::KafkaEndpoint;
 
 /// Added to the encoded cluster version of a record that goes on with its options.
 const WITH_OPTIONS: u16 = 1 << 15;
+/// Added to it as well if the options end with pools.
+const WITH_POOLS: u16 = 1 << 14;
 
 /// The address of a broker that has not registered yet, see [`BrokerRecord::awaited`].
 pub const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
@@ -59,6 +62,8 @@ pub struct BrokerOptions {
     /// The broker's `tls.principal`. `None`: the broker has no `tls.client_ca`.
     pub naming: Option<CertificateNaming>,
     pub listeners: Listeners,
+    /// The pools take the broker's last shards. Registered from cluster version 4 on.
+    pub pools: Vec<Pool>,
 }
 
 impl BrokerRecord {
@@ -103,6 +108,10 @@ impl BrokerRecord {
         }
     }
 
+    pub fn layout(&self) -> ShardLayout<'_> {
+        ShardLayout::new(self.shards, &self.options.pools)
+    }
+
     /// True if a broker that reports these values runs on an old copy of its disks: promises that it made since are
     /// missing there.
     pub fn is_disk_rollback(&self, life: u64, age: u32) -> bool {
@@ -126,7 +135,8 @@ impl BrokerRecord {
             && (1..=SHARDS_MAX).contains(&self.shards)
             && (1..=DISKS_MAX).contains(&self.directories.len())
             && self.directories.is_sorted_by(|one, next| one < next)
-            && (1..WITH_OPTIONS).contains(&self.cluster_version)
+            && (1..WITH_POOLS).contains(&self.cluster_version)
+            && self.layout().check().is_ok()
             && self
                 .kafka
                 .iter()
@@ -149,10 +159,14 @@ impl Field for BrokerRecord {
         if self.options == BrokerOptions::default() {
             return writer.u16(self.cluster_version);
         }
-        writer.u16(self.cluster_version | WITH_OPTIONS);
+        let has_pools = !self.options.pools.is_empty();
+        writer.u16(self.cluster_version | WITH_OPTIONS | if has_pools { WITH_POOLS } else { 0 });
         write_optional(writer, &self.options.name);
         write_optional(writer, &self.options.naming);
         writer.put(&self.options.listeners);
+        if has_pools {
+            writer.put(&self.options.pools);
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -175,7 +189,12 @@ impl Field for BrokerRecord {
                 name: read_optional(reader)?,
                 naming: read_optional(reader)?,
                 listeners: reader.get()?,
+                pools: Vec::new(),
             };
+            if record.cluster_version & WITH_POOLS != 0 {
+                record.cluster_version -= WITH_POOLS;
+                record.options.pools = reader.get_if(|pools: &Vec<_>| !pools.is_empty())?;
+            }
             if record.options == BrokerOptions::default() {
                 return Err(DecodeError);
             }

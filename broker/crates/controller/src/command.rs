@@ -37,6 +37,8 @@
 //! tag 55 BrokerAdmit:       broker u32, incarnation u64
 //! tag 60 PauseHealing:      is_paused u8
 //! tag 65 Bucket:            a change, see `bucket.rs`
+//! tag 80 PoolLanesAdd:      pool, then as tag 16
+//! tag 81 LaneGive:          lane u32, then 0 u8, or 1 u8 and the pool
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -47,15 +49,19 @@
 //!           age u32, cluster version u16. Its highest bit says that options follow
 //! options:  0 u8, or 1 u8 and the name as host:port | 0 u8, or 1 u8 and the naming: the text of `tls.principal`
 //!           | count u32, count x (listener, address) | count u32, count x (listener, kafka)
+//!           | with bit 14 of the cluster version: count u32, count x (pool, shards u16, count u32, count x lane u32,
+//!             0 u8, or 1 u8 and the directory u16)
 //! kafka:    0 u8   or   layout u8 (1: a node per broker, 2: per shard), host, port u16
 //! address:  4 u8, 4 bytes, port u16   or   6 u8, 16 bytes, port u16, flow u32, scope u32
 //! ```
-//! A name, value, rack or host is its length as u16, then its bytes.
+//! A name, value, pool, rack or host is its length as u16, then its bytes.
 
 use std::sync::Arc;
 
 use corelog_base::account::Account;
-use corelog_base::codec::{self, DecodeError, Reader, Variants, Writer, variants};
+use corelog_base::codec::{
+    self, DecodeError, Reader, Variants, Writer, read_optional, variants, write_optional,
+};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
 use corelog_protocol::access::Principal;
@@ -63,6 +69,7 @@ use corelog_protocol::ids::{BrokerId, Epoch, Incarnation, LaneId, Position, Topi
 use corelog_protocol::message::{
     AccessEdit, GROUP_NAME_BYTES_MAX, PasswordVerifier, QUEUES_PER_TOPIC_MAX,
 };
+use corelog_protocol::pool::PoolName;
 
 use super::access::CertificateNaming;
 use super::broker::BrokerRecord;
@@ -84,6 +91,17 @@ pub enum Command {
     LanesAdd {
         first: LaneId,
         lanes: Vec<Arc<[LaneReplica]>>,
+    },
+    /// Adds lanes that belong to a pool for good.
+    PoolLanesAdd {
+        pool: PoolName,
+        first: LaneId,
+        lanes: Vec<Arc<[LaneReplica]>>,
+    },
+    /// Records the pool in which brokers list an ordinary lane. `None`: no broker lists it any more.
+    LaneGive {
+        lane: LaneId,
+        pool: Option<PoolName>,
     },
     /// Creates a topic with partition `n` in `lanes[n]`. The proposer chooses the lanes, so that a later version with
     /// another placement algorithm reads old entries the same way.
@@ -337,6 +355,8 @@ variants!(Command {
     55 => BrokerAdmit { id, incarnation },
     60 => PauseHealing { is_paused },
     65 => Bucket { change },
+    80 => PoolLanesAdd { pool, first, lanes(read_sets) },
+    81 => LaneGive { lane, pool(read_optional, write_optional) },
 });
 
 pub(crate) fn read_marks(reader: &mut Reader<'_>) -> Result<Vec<u64>, DecodeError> {
@@ -437,6 +457,7 @@ mod tests {
             Command::SetReplicas { count: 3 },
             Command::SetCopyRate { bytes_per_second: 1 << 20 },
             Command::PauseHealing { is_paused: true },
+            Command::LaneGive { lane: LaneId(2), pool: "fast".parse().ok() },
             Command::Bucket { change: BucketChange::Hold { is_held: true } },
             Command::Upgrade { version: 2 },
             Command::SetCertificateNaming { naming: "RULE:(.*)/$1/L,DEFAULT".parse().unwrap() },
@@ -472,6 +493,7 @@ mod tests {
             age: 70_000,
             cluster_version: 1,
             options: crate::BrokerOptions {
+                pools: Vec::new(),
                 name: Some("b4:7421".into()),
                 naming: Some(CertificateNaming::Uri),
                 listeners: crate::listeners::Listeners {

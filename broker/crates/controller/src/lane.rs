@@ -5,7 +5,8 @@ use std::sync::Arc;
 use corelog_base::codec::{DecodeError, Reader, Writer, fields, read_optional, write_optional};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::limits;
-use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, ShardId};
+use corelog_protocol::pool::{LaneClass, PoolName, ShardLayout};
 
 /// Upper limit of replicas per lane.
 pub const REPLICAS_MAX: usize = limits::REPLICAS_MAX as usize;
@@ -86,6 +87,7 @@ pub struct LaneRecord {
     pub disk_move: Option<DiskMove>,
     /// Number of the erasure in progress: all replicas remove the bytes of deleted topics from their files.
     pub erasure: Option<u64>,
+    pub class: LaneClass,
 }
 
 impl LaneRecord {
@@ -108,7 +110,18 @@ impl LaneRecord {
             target_replicas: None,
             disk_move: None,
             erasure: None,
+            class: LaneClass::default(),
         }
+    }
+
+    /// The pool whose shards should run the lane. `None` for an ordinary lane.
+    pub fn pool(&self) -> Option<PoolName> {
+        self.class.purpose.pool()
+    }
+
+    /// The lane's shard on a broker with this layout.
+    pub fn shard_in(&self, layout: ShardLayout<'_>) -> ShardId {
+        layout.shard_of(self.id, self.class)
     }
 
     /// False for a lane with one copy. Only in a replicated lane the metadata appoints leaders.
@@ -239,7 +252,7 @@ impl LaneRecord {
         are_sets && leads_one_of_them && has_epoch_or_leader && is_move && is_change && is_disk_move
     }
 
-    /// The id is not encoded: it follows from the position in the image.
+    /// The id is not encoded: it follows from the position in the image. The class has its own part there.
     pub(super) fn write(&self, writer: &mut Writer) {
         writer.put(&self.epoch);
         writer.put(&self.leader);
@@ -262,6 +275,7 @@ impl LaneRecord {
             target_replicas: reader.get()?,
             disk_move: read_optional(reader)?,
             erasure: read_optional(reader)?,
+            class: LaneClass::default(),
         };
         if record.is_consistent() { Ok(record) } else { Err(DecodeError) }
     }

@@ -35,6 +35,7 @@ pub mod metadata;
 pub mod nodes;
 mod operation;
 pub mod placement;
+pub mod pools;
 pub mod raft;
 mod settings;
 pub mod state;

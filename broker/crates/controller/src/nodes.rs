@@ -13,7 +13,7 @@ use corelog_base::io::connection::ListenerName;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 
 use crate::broker::BrokerRecord;
-use crate::view::{View, lane_shard};
+use crate::view::View;
 
 /// Upper limit of an advertised host: the longest name in the DNS.
 pub const HOST_BYTES_MAX: usize = 253;
@@ -151,8 +151,7 @@ impl<'a> Node<'a> {
 impl View {
     /// The nodes of all brokers, dead ones included, by broker and shard.
     pub fn nodes(&self) -> impl Iterator<Item = Node<'_>> {
-        let registered = self.state().brokers().filter(|_| self.single_broker().is_none());
-        registered.chain(self.single_broker()).flat_map(Node::all_of)
+        self.brokers_or_single().flat_map(Node::all_of)
     }
 
     /// The address that a broker advertises on a listener, with a range of ports if it has several nodes. `None` if it has no node.
@@ -176,7 +175,7 @@ impl View {
     /// The node that has, or would have, the replica of this lane on this broker.
     pub fn replica_node(&self, lane: LaneId, broker: BrokerId) -> Option<Node<'_>> {
         let broker = self.broker_or_single(broker)?;
-        Node::of_shard(broker, lane_shard(lane, broker.shards))
+        Node::of_shard(broker, self.lane_shard(lane, broker.layout()))
     }
 
     /// The node of the lane's leader. `None` while it has none, or if the leader does not listen for Kafka's clients.
@@ -212,7 +211,7 @@ impl View {
         lane.and_then(|lane| i32::try_from(lane.epoch.0).ok()).unwrap_or(NO_LEADER_EPOCH)
     }
 
-    pub(crate) fn broker_or_single(&self, id: BrokerId) -> Option<&BrokerRecord> {
+    pub fn broker_or_single(&self, id: BrokerId) -> Option<&BrokerRecord> {
         self.single_broker().filter(|single| single.id == id).or_else(|| self.broker(id))
     }
 }

@@ -159,6 +159,10 @@ fn move_replica(
     let target =
         working(to).ok_or(FailedPrecondition::UnknownDisk { broker, disk: to.0.into() })?;
 
+    // The controller would move the replica back at once.
+    if disks.is_misplaced(record.pool(), target) {
+        return Err(FailedPrecondition::DiskReserved { lane, broker });
+    }
     let accepts_loss = observed.usage.replica(lane, broker).is_some_and(|files| files.accepts_loss);
     // The replica starts empty, so another one must have the records. Only a serving leader proves that.
     let is_served =
@@ -193,7 +197,7 @@ fn add_lanes(state: &State, broker: BrokerId, up_to: LaneId, observed: Observed<
     }
     let others: Vec<&BrokerRecord> =
         observed.candidates(state).filter(|other| other.id != broker).collect();
-    let lanes = add_lanes::new_replica_sets(state, observed.usage, leader, &others, up_to)
+    let lanes = add_lanes::new_replica_sets(state, observed.usage, None, leader, &others, up_to)
         .ok_or_else(|| FailedPrecondition::TooFewBrokers {
             count: add_lanes::replication_factor(state) as u64,
         })?;
@@ -292,7 +296,8 @@ fn replace(
     for &broker in brokers.iter().filter(is_new) {
         let disks = state.broker(broker).map(|added| usage.disks(state, added)).unwrap_or_default();
         let needed = usage.lane_bytes(record);
-        let bytes = disks.best_for(needed).map_or(needed.max(1), |disk| disk.lacks(needed));
+        let bytes =
+            disks.best_for(record.pool(), needed).map_or(needed.max(1), |disk| disk.lacks(needed));
         if bytes > 0 {
             return Err(FailedPrecondition::NoRoom { lane, broker, bytes });
         }

@@ -2,7 +2,36 @@
 //! the fewest partitions at all. So the partitions of a topic spread over lanes and cores, even if some lanes are new
 //! and empty.
 
+use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::pool::{LanePurpose, PoolName};
+
+use crate::{LaneAssignment, LaneRecord, State};
+
+/// Chooses lanes for new partitions of a topic in this pool. `existing`: the lanes of its present partitions.
+pub(crate) fn place_partitions(
+    state: &State,
+    pool: Option<PoolName>,
+    existing: &[LaneAssignment],
+    partitions: u32,
+) -> Vec<LaneId> {
+    let mut of_topic = vec![0; state.lanes().len()];
+    for assignment in existing {
+        of_topic[assignment.lane.0 as usize - 1] += 1;
+    }
+    let counts = |lane: LaneId| LanePartitions {
+        lane,
+        of_topic: of_topic[lane.0 as usize - 1],
+        total: state.partition_count_of(lane),
+    };
+
+    let is_open = |lane: &&LaneRecord| {
+        lane.class.purpose == LanePurpose::of_topic(pool) || is_planted(Bug::PlacementIgnoresPools)
+    };
+    let open = state.lanes().iter().filter(is_open).map(|lane| (lane.preferred_leader(), lane.id));
+    let lanes: Vec<_> = round_robin(open).into_iter().map(counts).collect();
+    choose_lanes(&lanes, partitions)
+}
 
 /// Partition counts of a lane.
 #[derive(Clone, Copy, Debug)]

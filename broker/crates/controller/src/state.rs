@@ -11,6 +11,7 @@ mod files;
 mod image;
 mod lanes;
 mod naming;
+mod pools;
 mod shares;
 
 use std::sync::Arc;
@@ -31,7 +32,7 @@ use super::command::Command;
 use super::config::{ConfigEdit, ConfigKey, TopicConfigs};
 use super::group_configs::{GroupConfigEdit, GroupConfigs};
 use super::lane::LaneRecord;
-use super::placement;
+use super::placement::place_partitions;
 use super::settings::ClusterSettings;
 use super::topic::{
     DEAD_LETTER_SUFFIX, KeyConflict, LaneAssignment, PartitionRange, Topic, TopicChanges,
@@ -298,7 +299,7 @@ impl State {
         if !self.has_quorum_for(&configs) {
             return Err(Outcome::QuorumTooSmall);
         }
-        let lanes = self.place_partitions(&[], partitions);
+        let lanes = place_partitions(self, configs.pool(), &[], partitions);
         Ok(Command::TopicCreate { name: name.into(), configs, lanes })
     }
 
@@ -324,21 +325,21 @@ impl State {
             changes,
             edits: edits.to_vec(),
             lanes_from,
-            lanes: self.place_partitions(&topic.assignments, added),
+            lanes: place_partitions(self, configs.pool(), &topic.assignments, added),
         })
     }
 
     /// Builds the command that gives a dead-letter topic a partition in this lane. A new topic keeps its records for ever.
     ///
-    /// A topic that brokers may not grow later is created with a partition in every lane.
+    /// A topic that brokers may not grow later is created with a partition in every lane, except those made for other pools.
     pub fn topic_extend(&self, name: &str, lane: LaneId) -> Result<Command, Outcome> {
-        if self.lane(lane).is_none() {
-            return Err(Outcome::Invalid);
-        }
+        let pool = self.lane(lane).ok_or(Outcome::Invalid)?.class.purpose.made_for();
 
         let is_new = self.topic(name).is_none();
         let added = if is_new && !name.ends_with(DEAD_LETTER_SUFFIX) {
-            self.lanes.iter().map(|lane| lane.id).collect()
+            let is_open =
+                |lane: &&LaneRecord| [None, pool].contains(&lane.class.purpose.made_for());
+            self.lanes.iter().filter(is_open).map(|lane| lane.id).collect()
         } else {
             vec![lane]
         };
@@ -367,27 +368,16 @@ impl State {
         Ok(command)
     }
 
-    /// Chooses lanes for new partitions. `assignments` are those of the topic's existing partitions.
-    fn place_partitions(&self, links: &[LaneAssignment], partitions: u32) -> Vec<LaneId> {
-        let lanes = self.lanes.iter().map(|lane| (lane.preferred_leader(), lane.id));
-        let mut own = vec![0; self.lanes.len()];
-        for link in links {
-            own[link.lane.0 as usize - 1] += 1;
-        }
-        let held = |lane: LaneId| {
-            let at = lane.0 as usize - 1;
-            placement::LanePartitions { lane, of_topic: own[at], total: self.partition_counts[at] }
-        };
-        let lanes: Vec<_> = placement::round_robin(lanes).into_iter().map(held).collect();
-        placement::choose_lanes(&lanes, partitions)
-    }
-
     /// Applies a committed command. A refused command changes only the version.
     pub fn apply(&mut self, command: &Command) -> Outcome {
         self.version += 1;
         match command {
             Command::Boot { lanes } => self.boot(lanes),
-            Command::LanesAdd { first, lanes } => self.add_lanes(*first, lanes),
+            Command::LanesAdd { first, lanes } => self.add_lanes(None, *first, lanes),
+            Command::PoolLanesAdd { pool, first, lanes } => {
+                self.add_lanes(Some(*pool), *first, lanes)
+            }
+            Command::LaneGive { lane, pool } => self.give_lane(*lane, *pool),
             Command::TopicCreate { name, configs, lanes } => self.create(name, configs, lanes),
             Command::TopicCreateAs { creator, name, configs, lanes } => {
                 self.create_as(creator, name, configs, lanes)

@@ -275,6 +275,12 @@ impl Topic {
         for edit in edits {
             configs.edit(edit).map_err(crate::ConfigError::message)?;
         }
+        if configs.pool() != self.configs.pool() {
+            return Err(
+                "the pool of a topic cannot change, since partitions stay in their lanes: create another \
+                 topic and fill it with `corelog topic copy`, or list this topic's lanes in the brokers' `pools`",
+            );
+        }
         let settings = checked(configs.settings(changed.partitions))?;
         Ok((settings, configs))
     }

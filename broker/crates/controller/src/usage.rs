@@ -111,7 +111,8 @@ impl Usage {
                 (lane.id, self.replica(lane.id, broker.id).map_or(0, |files| files.bytes))
             };
             let replicas = state.lanes().iter().filter(is_here).map(size).collect();
-            Some(Disk { number: directory.0, free_bytes, replicas })
+            let pool = broker.layout().pool_of_disk(directory.0);
+            Some(Disk { number: directory.0, free_bytes, replicas, pool })
         };
         Disks(broker.directories.iter().filter_map(disk).collect())
     }
@@ -129,14 +130,16 @@ impl Usage {
             Some(replica) => Some(*replica),
             None => {
                 let disks = self.disks(state, state.broker(broker)?);
-                let directory = DirectoryId(disks.best_for(self.lane_bytes(lane))?.number);
+                let directory =
+                    DirectoryId(disks.best_for(lane.pool(), self.lane_bytes(lane))?.number);
                 Some(LaneReplica { broker, directory })
             }
         };
         brokers.iter().map(place).collect()
     }
 
-    /// Builds the command that moves a replica from a full disk of the broker to one with room. One at a time.
+    /// Builds the command that moves a replica from a full disk of the broker to one with room, or to the disk
+    /// that the pools demand. One at a time.
     pub fn relieve_full_disk(&self, state: &State, broker: &BrokerRecord) -> Option<Command> {
         let is_moving =
             |lane: &LaneRecord| lane.disk_move.is_some_and(|moving| moving.broker == broker.id);
@@ -156,7 +159,10 @@ impl Usage {
         };
         disks.0.iter_mut().for_each(|disk| disk.replicas.retain(|(lane, _)| is_movable(*lane)));
 
-        let (lane, to) = disks.next_move(Disk::is_full)?;
+        let pool_of = |lane| state.lane(lane)?.pool();
+        let (lane, to) = disks
+            .next_move(Disk::is_full, pool_of)
+            .or_else(|| disks.next_move_for_pools(pool_of))?;
         Some(Command::LaneMoveDisk { lane, broker: broker.id, to: DirectoryId(to) })
     }
 }

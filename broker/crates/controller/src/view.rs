@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, PartitionId, ShardId, TopicId};
+use corelog_protocol::pool::ShardLayout;
 
 use super::access::AccessTable;
 use super::broker::BrokerRecord;
@@ -159,36 +160,59 @@ impl View {
         self.state.broker(id)
     }
 
-    /// Where a partition is served. `None` if it does not exist. `shards`: shard count of this broker.
-    pub fn locate(&self, partition: PartitionId, shards: u16) -> Option<PartitionLocation> {
+    /// Where a partition is served. `None` if it does not exist. `own`: the layout of this broker.
+    pub fn locate(
+        &self,
+        partition: PartitionId,
+        own: ShardLayout<'_>,
+    ) -> Option<PartitionLocation> {
         let link = self.state.topic_of(partition)?.assignment(partition)?;
-        let broker = self.lane(link.lane)?.leader_id();
+        let lane = self.lane(link.lane)?;
+        let broker = lane.leader_id();
         let elsewhere = broker.filter(|&id| id != self.me).and_then(|id| self.broker(id));
-        let shards = elsewhere.map_or(shards, |leader| leader.shards);
-        Some(PartitionLocation { broker, shard: lane_shard(link.lane, shards), assignment: link })
+        let layout = elsewhere.map_or(own, BrokerRecord::layout);
+        Some(PartitionLocation { broker, shard: lane.shard_in(layout), assignment: link })
     }
 
     /// Shard of this broker that has a replica of the partition, as leader or follower.
-    pub fn local_replica_shard(&self, partition: PartitionId, shards: u16) -> Option<ShardId> {
+    pub fn local_replica_shard(
+        &self,
+        partition: PartitionId,
+        own: ShardLayout<'_>,
+    ) -> Option<ShardId> {
         let link = self.state.topic_of(partition)?.assignment(partition)?;
         self.lane(link.lane)?.replica_in_any_set(self.me)?;
-        Some(lane_shard(link.lane, shards))
+        Some(self.lane_shard(link.lane, own))
     }
 
     /// Lanes with a replica on this shard, sorted by id. Includes replicas of the previous and the target set: those
     /// still count, or are being added.
-    pub fn lanes_of(&self, shard: ShardId, shards: u16) -> impl Iterator<Item = &LaneRecord> + '_ {
+    pub fn lanes_of(
+        &self,
+        shard: ShardId,
+        own: ShardLayout<'_>,
+    ) -> impl Iterator<Item = &LaneRecord> {
         let is_here = move |lane: &&LaneRecord| {
-            lane_shard(lane.id, shards) == shard && lane.replica_in_any_set(self.me).is_some()
+            lane.shard_in(own) == shard && lane.replica_in_any_set(self.me).is_some()
         };
         self.state.lanes().iter().filter(is_here)
     }
-}
 
-/// Shard of a lane on a broker with so many shards. Clients compute it the same way. The shard count may change with
-/// a restart.
-pub fn lane_shard(lane: LaneId, shards: u16) -> ShardId {
-    lane.shard(shards)
+    /// Shard of a lane on a broker with this layout. A lane that this view lacks counts as ordinary.
+    pub fn lane_shard(&self, lane: LaneId, layout: ShardLayout<'_>) -> ShardId {
+        layout.shard_of(lane, self.lane(lane).map(|known| known.class).unwrap_or_default())
+    }
+
+    /// Shard of a lane on this broker or another one, by its record.
+    pub fn shard_on(&self, lane: LaneId, broker: BrokerId) -> Option<ShardId> {
+        Some(self.lane_shard(lane, self.broker_or_single(broker)?.layout()))
+    }
+
+    /// The registered brokers, or else this broker without a cluster.
+    pub fn brokers_or_single(&self) -> impl Iterator<Item = &BrokerRecord> {
+        let registered = self.state.brokers().filter(|_| self.single_broker.is_none());
+        registered.chain(self.single_broker())
+    }
 }
 
 #[cfg(test)]
@@ -254,10 +278,13 @@ mod tests {
         let mut state = state_of_three();
         let a = state.topic("a").unwrap();
         let (partition, link) = a.partitions().find(|(_, link)| link.lane == LaneId(6)).unwrap();
-        let nobody = View::new(ME, state.clone(), 0, vec![]).locate(partition, 1).unwrap();
+        let nobody = View::new(ME, state.clone(), 0, vec![])
+            .locate(partition, ShardLayout::plain(1))
+            .unwrap();
         assert_eq!(nobody, PartitionLocation { broker: None, shard: ShardId(0), assignment: link });
         let copy = |me, shards| {
-            View::new(BrokerId(me), state.clone(), 0, vec![]).local_replica_shard(partition, shards)
+            View::new(BrokerId(me), state.clone(), 0, vec![])
+                .local_replica_shard(partition, ShardLayout::plain(shards))
         };
         assert_eq!((copy(1, 1), copy(2, 2)), (Some(ShardId(0)), Some(ShardId(1))));
         assert_eq!(copy(4, 1), None, "a stranger has none");
@@ -267,7 +294,9 @@ mod tests {
             let (epoch, broker) = (Epoch(epoch), BrokerId(broker));
             state.apply(&Command::LaneFence { lane, epoch });
             state.apply(&Command::LaneLeader { lane, epoch, broker, position });
-            let home = View::new(ME, state.clone(), 0, vec![]).locate(partition, 1).unwrap();
+            let home = View::new(ME, state.clone(), 0, vec![])
+                .locate(partition, ShardLayout::plain(1))
+                .unwrap();
             assert_eq!(
                 home,
                 PartitionLocation { broker: Some(broker), shard: ShardId(shard), assignment: link }
@@ -296,7 +325,7 @@ mod tests {
         let mut state = state_of_three();
         let first = View::new(BrokerId(2), state.clone(), 0, vec![]);
         let ids = |view: &View, shard| -> Vec<u32> {
-            view.lanes_of(ShardId(shard), 2).map(|lane| lane.id.0).collect()
+            view.lanes_of(ShardId(shard), ShardLayout::plain(2)).map(|lane| lane.id.0).collect()
         };
         assert_eq!((ids(&first, 0), ids(&first, 1)), (vec![1, 3, 5], vec![2, 4, 6]));
         let stranger = View::new(BrokerId(4), state.clone(), 0, vec![]);

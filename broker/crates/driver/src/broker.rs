@@ -114,7 +114,7 @@ impl Driver {
         machine: impl Fn(ShardConfig) -> Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
     ) -> Result<Self, StartError> {
         // Each shard's thread moves on to its own core.
-        let _pin = HousekeepingPin::enter(&config.runtime.housekeeping_cores)?;
+        let _pin = HousekeepingPin::enter(&prepared.housekeeping_cores(config))?;
         let shard_configs = shard_configs(config, &prepared)?;
         let Prepared {
             resources,
@@ -485,7 +485,7 @@ impl Driver {
 }
 
 /// Whether each shard is pinned to its core.
-fn should_pin(config: &Config, sizing: &Sizing) -> bool {
+pub(crate) fn should_pin(config: &Config, sizing: &Sizing) -> bool {
     // A shard that is not pinned would inherit the housekeeping cores.
     if !config.cores.is_empty() || !config.runtime.housekeeping_cores.is_empty() {
         return true;
@@ -500,6 +500,7 @@ fn log_layout(config: &Config, sizing: &Sizing, is_pinned: bool) {
     tracing::info!(
         shard_cores = ?if is_pinned { &sizing.cores[..] } else { &[] },
         housekeeping_cores = ?config.runtime.housekeeping_cores,
+        pools = ?config.pools.iter().map(|pool| (&pool.name, pool.shards)).collect::<Vec<_>>(),
         lanes_per_shard = config.log.lanes_per_shard,
         commits_in_flight = config.log.commits_in_flight,
         flush = ?config.log.flush,
@@ -529,6 +530,16 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
     };
     let volumes: Vec<_> =
         directories.all_paths().map(|path| volume(path.unwrap_or(Path::new("")))).collect();
+
+    // A directory keeps its number for life, whatever its position in `data` is.
+    let mut pools = config.pools_within(shards)?;
+    for pool in &mut pools {
+        let reserved = pool.disk.and_then(|index| resources.directories.get(usize::from(index)));
+        let numbered =
+            directories.iter().find(|(_, path)| reserved.is_some_and(|reserved| reserved == path));
+        pool.disk = numbered.map(|(id, _)| id.0);
+    }
+
     let shard_config = |shard: usize| ShardConfig {
         files_cluster: identity.files_cluster,
         recovered_metadata: recovered_metadata.clone(),
@@ -560,6 +571,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
             name: name_resolution::own_name(&config.cluster).map(Into::into),
             naming: config.tls.naming(),
             listeners: resources.further.advertised().clone(),
+            pools: pools.clone(),
         },
         rack: config.cluster.rack.as_str().into(),
         replicas_default: config.cluster.replicas as u8,

@@ -260,6 +260,7 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
                 "check the disk; the broker's log names the files",
             );
         }
+        Fault::PoolForwarded { pool } => super::pool_rules::on_forwarded(round, id, *pool),
         Fault::RecentlyRefusedConnections => {
             let summary = format!("{} refuses connections above its limit", round.broker(id));
             let advice = "close idle clients, or raise `network.connections_max` or \

@@ -10,8 +10,10 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::LOAD_NOISE;
 use corelog_controller::State;
 use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::message::{TOPIC_LOADS_MAX, TopicLoad};
 use corelog_replica::{Rates, Traffic};
 
+use super::observation::ClusterFacts;
 use super::report::BrokerReport;
 
 /// Rates are means over this time, so that one large batch makes no partition hot.
@@ -37,6 +39,7 @@ pub(super) struct LaneMeter {
     counts: BTreeMap<LaneId, BTreeMap<PartitionId, Traffic>>,
     /// The result of the last complete window.
     busiest: Vec<BusyLane>,
+    topic_loads: Vec<TopicLoad>,
 }
 
 impl LaneMeter {
@@ -45,10 +48,12 @@ impl LaneMeter {
     }
 
     /// Ends the window if it is over, and returns the latest result.
-    pub fn busiest(&mut self, now: Monotonic) -> Vec<BusyLane> {
+    pub fn busiest(&mut self, facts: &ClusterFacts) -> Vec<BusyLane> {
+        let now = facts.now.monotonic;
         let elapsed = now - *self.window_start.get_or_insert(now);
         if elapsed >= WINDOW {
             self.window_start = Some(now);
+            self.topic_loads = self.sum_by_topic(facts, elapsed);
             self.busiest.clear();
             for (lane, counts) in std::mem::take(&mut self.counts) {
                 let mut total = Traffic::default();
@@ -63,6 +68,46 @@ impl LaneMeter {
         }
         self.busiest.clone()
     }
+
+    pub fn topic_loads(&self) -> &[TopicLoad] {
+        &self.topic_loads
+    }
+
+    fn sum_by_topic(&self, facts: &ClusterFacts, elapsed: Nanos) -> Vec<TopicLoad> {
+        let mut ranked = Vec::new();
+        for (&lane, counts) in &self.counts {
+            let topics = busiest_topics(
+                facts.view.state(),
+                counts.iter().map(|(id, traffic)| (*id, *traffic)),
+            );
+            ranked.extend(topics.into_iter().enumerate().map(|(rank, topic)| (rank, lane, topic)));
+        }
+
+        // Each lane names its busiest topic before any names a second, so a quiet core is not left out.
+        ranked.sort_by_key(|(rank, _, (_, traffic))| (*rank, Reverse(load(*traffic))));
+        let loads = ranked.into_iter().take(TOPIC_LOADS_MAX).map(|(_, lane, (topic, traffic))| {
+            let Traffic { records_in, bytes_in, bytes_out, .. } = traffic.per_second(elapsed);
+            let shard = facts.view.lane_shard(lane, facts.own_record.layout());
+            TopicLoad { topic: topic.into(), lane, shard, records_in, bytes_in, bytes_out }
+        });
+        loads.collect()
+    }
+}
+
+/// Adds up the traffic of partitions by the names of their topics, the busiest first.
+pub fn busiest_topics(
+    state: &State,
+    partitions: impl Iterator<Item = (PartitionId, Traffic)>,
+) -> Vec<(&str, Traffic)> {
+    let mut sums: BTreeMap<&str, Traffic> = BTreeMap::new();
+    for (partition, traffic) in partitions {
+        if let Some(topic) = state.topic_of(partition) {
+            *sums.entry(&topic.name).or_default() += traffic;
+        }
+    }
+    let mut topics: Vec<_> = sums.into_iter().collect();
+    topics.sort_by_key(|(_, traffic)| Reverse(load(*traffic)));
+    topics
 }
 
 fn load(traffic: Traffic) -> u64 {

@@ -48,6 +48,8 @@ conditions! {
     OpenFilesScarce: "open_files_scarce", Degraded;
     DataRepairing: "data_repairing", Degraded;
     ListenerMissing: "listener_missing", Degraded;
+    PoolMissing: "pool_missing", Degraded;
+    PoolNotIsolated: "pool_not_isolated", Degraded;
     ClockOff: "clock_off", Degraded;
     CertificateExpiring: "certificate_expiring", Degraded;
     KeysNotReloaded: "keys_not_reloaded", Degraded;

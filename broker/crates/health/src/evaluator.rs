@@ -20,7 +20,7 @@ use super::round::{Findings, Round};
 use super::wording::AffectedTopics;
 use super::{
     Condition, broker_rules, bucket_rules, cluster_rules, healing_rules, listener_rules,
-    share_rules,
+    pool_rules, share_rules,
 };
 
 /// A linked broker is unreachable after this time without a report, plus `cluster.detect_ms`.
@@ -112,6 +112,7 @@ impl Evaluator {
         self.bucket = bucket_rules::apply(&mut round);
         healing_rules::apply(&mut round);
         listener_rules::apply(&mut round);
+        pool_rules::apply(&mut round);
         share_rules::apply(&mut round);
         self.access.apply(&mut round);
 
@@ -169,6 +170,7 @@ impl Evaluator {
             peers: peers.collect(),
             uneven_load: self.uneven_load.clone(),
             bucket: self.bucket.clone(),
+            topic_loads: None,
         }
     }
 

@@ -12,6 +12,8 @@ pub enum Symptom {
     NoLeader(LaneId),
     NoReplica(LaneId, BrokerId),
     ClockOff(BrokerId),
+    ForwardedToPool(BrokerId),
+    WrongDisk(BrokerId),
     LowSpace(BrokerId, u16),
     FastGrowth(BrokerId, u16),
     UploadsFail(BrokerId),

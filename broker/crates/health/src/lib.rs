@@ -28,6 +28,7 @@ mod healing_rules;
 mod holds;
 mod listener_rules;
 pub mod observation;
+mod pool_rules;
 pub mod report;
 mod reporter;
 mod round;

@@ -56,6 +56,8 @@ pub struct Totals {
     pub work: ShardTotals,
     pub connections_refused: u64,
     pub repairs: u64,
+    /// Produce requests that have come through another shard.
+    pub forwarded_produces: u64,
 }
 
 /// This broker's knowledge of the cluster.

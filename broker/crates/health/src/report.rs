@@ -6,6 +6,7 @@ use corelog_base::codec::{self, DecodeError, Reader, Writer, fields, values, var
 use corelog_base::limits::{LANES_PER_SHARD_MAX, SHARDS_MAX};
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId, ProducerId, TopicId};
 use corelog_protocol::message::HealingStatus;
+use corelog_protocol::pool::PoolName;
 use corelog_replica::Traffic;
 
 use crate::activity::Activity;
@@ -130,6 +131,10 @@ pub enum Fault {
         entries: u64,
     },
     RecentlyRefusedConnections,
+    /// Produce requests have recently reached this pool through another shard.
+    PoolForwarded {
+        pool: PoolName,
+    },
     /// A lane that the sender leads has just forgotten a producer early, because its table is full.
     ProducersEvicted {
         lane: LaneId,
@@ -371,4 +376,5 @@ variants!(Fault {
     52 => TransactionsCrowd { lane, account, topic, cause },
     53 => ProducersOfAccountEvicted { lane, account },
     54 => QueueHoldsBack { name, topic, index, records },
+    80 => PoolForwarded { pool },
 });

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
-use corelog_protocol::message::DirectorySpace;
+use corelog_protocol::ids::{LaneId, PartitionId, ShardId, TopicId};
+use corelog_protocol::message::{DirectorySpace, TopicLoad};
 use corelog_replica::Traffic;
 
 use super::activity::{Activity, Backlogs};
@@ -97,6 +97,11 @@ impl Reporter {
             if is.connections_refused > was.connections_refused {
                 self.recent.insert(Fault::RecentlyRefusedConnections, now + RECENT);
             }
+            if is.forwarded_produces > was.forwarded_produces
+                && let Some(pool) = facts.own_record.layout().pool_of(ShardId(at as u16))
+            {
+                self.recent.insert(Fault::PoolForwarded { pool }, now + RECENT);
+            }
             if is.repairs > was.repairs {
                 self.recent.insert(Fault::RecentlyRepaired, now + RECENT);
             }
@@ -117,6 +122,11 @@ impl Reporter {
         );
         report.truncate();
         report
+    }
+
+    /// The busiest topics of each lane on this broker.
+    pub fn topic_loads(&self) -> Vec<TopicLoad> {
+        self.lane_meter.topic_loads().to_vec()
     }
 
     fn on_inventories(&mut self, facts: &ClusterFacts, all: Arc<[Inventory]>) {
@@ -167,7 +177,7 @@ impl Reporter {
                 self.lane_meter.add(assignment.lane, partition, traffic);
             }
         }
-        report.busy_lanes = self.lane_meter.busiest(facts.now.monotonic);
+        report.busy_lanes = self.lane_meter.busiest(facts);
         let mut sum = Traffic::default();
         for (id, traffic) in new {
             sum += traffic;

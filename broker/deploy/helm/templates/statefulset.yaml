@@ -73,6 +73,18 @@ spec:
               "CORELOG_RUNTIME_IO" (ternary "io_uring" "threads" .Values.ioUring.enabled)
               "CORELOG_LOG_FORMAT" "json"
             }}
+            {{- $pools := list }}
+            {{- $ordinary := int .Values.cores }}
+            {{- range $pool, $shards := .Values.pools }}
+            {{- $pools = append $pools (printf "{ name = '%s', shards = %d }" $pool (int $shards)) }}
+            {{- $ordinary = sub $ordinary $shards }}
+            {{- end }}
+            {{- if lt (int $ordinary) 1 }}
+            {{- fail "pools must leave a core for the metadata and all other topics: raise cores" }}
+            {{- end }}
+            {{- if $pools }}
+            {{- $_ := set $settings "CORELOG_POOLS" (printf "[%s]" (join ", " $pools)) }}
+            {{- end }}
             {{- range $key, $value := mergeOverwrite $settings .Values.env }}
             - { name: {{ $key }}, value: {{ $value | quote }} }
             {{- end }}

@@ -21,12 +21,18 @@ export const changeList = (title, changes) => changes.length > 0 && [
 
 const cell = (busy) => h("i", busy != null && { "data-level": LEVELS.findLastIndex((level) => level <= busy), title: `${busy} % busy` });
 
-function heatMap({ id, shards, busy }) {
+/** The line below a shard's row: its pool, and the topics that load it. */
+const shardUse = ({ pool, topics }) => (pool || topics.length > 0) && h("div.use",
+  pool && h("strong", `Pool ${pool}`),
+  topics.map((topic) => topicLink(topic)));
+
+function heatMap({ id, shards, shard_uses: uses, busy }) {
   const row = (_, shard) => [
     h("span", coreLink(`Shard ${shard}`, { broker: id, shard })),
     h("div.cells", { role: "img", "aria-label": `Busy share of shard ${shard} over time` },
       Array.from({ length: ROUNDS }, (_, round) => cell(busy.at(round - ROUNDS)?.[shard]))),
     h("span.number", percent(busy.at(-1)?.[shard])),
+    uses[shard] && shardUse(uses[shard]),
   ];
   return shards > 0 && h("div.heat.muted",
     Array.from({ length: shards }, row), h("span"), h("div.line", "2 minutes ago", h("span.push", "now")));
@@ -55,7 +61,7 @@ export const brokers = {
   title: () => "Brokers",
   right: "cluster",
   panels: () => [
-    { controls: () => h("div.line.legend.muted", "Core idle", h("div.cells", LEVELS.map(cell)), "busy · hatched: no data") },
+    { controls: () => h("div.line.legend.muted", "Core idle", h("div.cells", LEVELS.map(cell)), "busy · hatched: no data · below a core: its busiest topics") },
     { api: "brokers", name: "the brokers", refreshMs: 1000, render: (all) => all.map(brokerCard) },
   ],
 };
@@ -70,7 +76,7 @@ export const lanes = {
     render: ({ rows, total, has_quorum }) => [
       quorumNotice(has_quorum, "the leaders"),
       table(rows, empty("The cluster has no lanes yet."), {
-        Lane: ({ lane }) => link(`Lane ${lane}`, "lane", { lane }),
+        Lane: ({ lane, pool }) => [link(`Lane ${lane}`, "lane", { lane }), pool && h("span.muted", ` · pool ${pool}`)],
         State: (lane) => badge(lane.state),
         Leader: ({ leader, shard }) => (leader ? coreLink(coreName({ broker: leader, shard }), { broker: leader, shard }) : "–"),
         Replicas: (lane) => [...lane.replicas, ...lane.adding]

@@ -269,8 +269,10 @@ fn status_seeds() -> Vec<Vec<u8>> {
                 kafka: "host:9092".into(),
                 disks: vec![DiskStatus { disk: 1, free_bytes: Some(7), has_failed: false }],
                 cluster_version: 1,
+                pools: Vec::new(),
             }],
             lanes: vec![LaneStatus {
+                class: Default::default(),
                 lane: LaneId(1),
                 epoch: Epoch(4),
                 leader: None,

@@ -121,6 +121,9 @@ struct Options {
     /// Gives half of the records a deadline of their own. With --planted: plants the bug that sends expired records.
     #[arg(long)]
     deadlines: bool,
+    /// Each start of a broker draws other pools of reserved cores. With --planted: plants the bug of pools.
+    #[arg(long)]
+    pools: bool,
     /// Prints seed and hash of each run. A hash covers every event, effect and disk image, so two builds with equal
     /// lines behave alike.
     #[arg(long)]
@@ -161,6 +164,7 @@ impl Options {
         let plan = if self.transactions { plan.with_transactions() } else { plan };
         let plan = if self.bucket { plan.with_bucket() } else { plan };
         let plan = if self.deadlines { plan.with_deadlines() } else { plan };
+        let plan = if self.pools { plan.with_pools() } else { plan };
         let plan = if self.secure { plan.with_security() } else { plan };
         if self.kafka { plan.with_kafka() } else { plan }
     }
@@ -180,6 +184,7 @@ impl Options {
             || self.month
         {
             true => Vec::new(),
+            false if self.pools => coverage::POOLS.to_vec(),
             false if self.healing => coverage::HEALING.to_vec(),
             false if self.growth && self.brokers == 1 => coverage::GROWTH.to_vec(),
             false if self.growth => [coverage::GROWTH, coverage::GROWING_CLUSTER].concat(),
@@ -280,6 +285,7 @@ fn known_bugs() -> impl Iterator<Item = Bug> {
         Bug::ACCESS,
         Bug::GROWTH,
         Bug::HEALING,
+        Bug::POOLS,
         Bug::TRANSACTIONS,
         Bug::BUCKET,
         Bug::CLIENT,
@@ -428,6 +434,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
             if options.kafka { " --kafka" } else { "" },
             if options.secure { " --secure" } else { "" },
             if options.deadlines { " --deadlines" } else { "" },
+            if options.pools { " --pools" } else { "" },
         ]
         .concat();
         println!("--- again: simulate --brokers {}{kind} --seed {seed} --trace", options.brokers);
@@ -468,6 +475,7 @@ fn planted(options: &Options) -> ExitCode {
         _ if options.transactions => TRANSACTION_BUGS,
         _ if options.growth => Bug::GROWTH,
         _ if options.healing => Bug::HEALING,
+        _ if options.pools => Bug::POOLS,
         _ if options.deadlines => &[Bug::ExpiredRecordSent],
         _ if options.secure => Bug::ACCESS,
         _ if options.kafka && options.queues => Bug::SHARE_GROUPS,

@@ -22,7 +22,7 @@ use crate::kafka_nodes::ask;
 use crate::support::{PATIENCE, eventually, real_directory, send_numbered, small_config};
 
 /// Runs `corelogd restore` in `root`, with its bucket. Returns what it has printed: the report, or the refusal.
-fn restore(root: &Path, options: &str) -> Result<String, String> {
+pub fn restore(root: &Path, options: &str) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelogd"));
     let output = command
         .current_dir(root)

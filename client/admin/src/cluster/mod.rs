@@ -1,6 +1,7 @@
 //! The status of the cluster: its health, its brokers and its lanes.
 
 mod healing;
+mod pools;
 pub mod previews;
 mod survey;
 
@@ -12,6 +13,7 @@ use corelog::cluster::{
     ReplicaStatus,
 };
 pub use healing::{Healing, HealingPause, PauseHealing, ResumeHealing, RunningCopy, ShowHealing};
+pub use pools::{ListPools, Pool, PoolOnBroker};
 pub use survey::{EVALUATION, Survey, survey};
 
 use crate::{Operation, Result, Session, input, results};
@@ -125,6 +127,7 @@ results! {
 
     struct Lane(lane: &LaneStatus) {
         lane: u32 = lane.lane.0,
+        pool: Option<String> = lane.class.purpose.pool().map(|pool| pool.to_string()),
         epoch: u64 = lane.epoch.0,
         leader: Option<u32> = lane.leader.map(|id| id.0),
         serving: bool = lane.is_serving,

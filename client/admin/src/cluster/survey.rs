@@ -240,6 +240,7 @@ mod tests {
         let peers = (1..=3).filter(|id| *id != broker).map(peer).collect();
         Answer {
             health: HealthReply {
+                topic_loads: None,
                 bucket: None,
                 uneven_load: String::new(),
                 broker: BrokerId(broker),

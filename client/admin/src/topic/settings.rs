@@ -108,6 +108,9 @@ input! {
         /// reach both. If that topic has fewer partitions, their lanes repeat.
         #[arg(long, value_name = "TOPIC")]
         beside: Option<String>,
+        /// Serve the topic on the cores that the brokers reserve under this name. It cannot be changed later.
+        #[arg(long, value_name = "NAME")]
+        pool: Option<String>,
         /// Succeed if the topic exists already, whatever its settings.
         #[arg(long)]
         #[serde(default)]
@@ -150,7 +153,8 @@ impl Operation for CreateTopic {
             .map(|age| TopicConfig { name: "retention.ms".into(), value: age.ms.to_string() });
         let pinned = pinned.filter(|pinned| self.configs.iter().all(|it| it.name != pinned.name));
         let beside = self.beside.as_deref().map(corelog::transaction::beside);
-        let configs: Vec<_> = configs.chain(pinned).chain(beside).collect();
+        let pool = self.pool.as_deref().map(TopicConfig::pool);
+        let configs: Vec<_> = configs.chain(pinned).chain(beside).chain(pool).collect();
         let name = self.topic.clone();
         let request = TopicCreate { name, settings: self.settings()?, configs, timeout_ms: 0 };
         match session.admin.call(request) {

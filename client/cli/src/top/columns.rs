@@ -24,12 +24,16 @@ pub enum Column {
     Flush,
     Lanes,
     Memory,
+    Topics,
 }
 
+/// Characters for the pool and the busiest topics of a shard.
+const TOPICS_WIDTH: usize = 26;
+
 /// A narrow terminal loses columns in this order.
-const DISPENSABLE: [Column; 9] = {
+const DISPENSABLE: [Column; 10] = {
     use Column::*;
-    [Commits, P50, Stolen, Out, In, Lanes, Flush, Memory, Queue]
+    [Commits, P50, Stolen, Out, In, Topics, Lanes, Flush, Memory, Queue]
 };
 
 impl Column {
@@ -73,6 +77,7 @@ impl Column {
             Self::Flush => ("FLUSH P99", 11),
             Self::Lanes => ("LEADS", 7),
             Self::Memory => ("MEM", 6),
+            Self::Topics => ("[POOL] TOPICS", 2 + TOPICS_WIDTH),
         }
     }
 
@@ -90,6 +95,7 @@ impl Column {
             Self::P99 => shard.produce.p99_us,
             Self::Flush => shard.commits.flush_p99_us,
             Self::Lanes => shard.lanes_led,
+            Self::Topics => shard.topics.len() as u64,
             Self::Memory => percent(shard.memory_used_bytes, shard.memory_budget_bytes),
         }
     }
@@ -103,6 +109,7 @@ impl Column {
             Self::Queue | Self::Records | Self::Commits => count(value),
             Self::In | Self::Out => bytes(value),
             Self::P50 | Self::P99 | Self::Flush => micros(value),
+            Self::Topics => topics_text(shard),
             Self::Lanes => format!("{value}/{}", shard.lanes),
         }
     }
@@ -117,11 +124,23 @@ pub fn row(columns: &[Column], shard: &ShardFigures) -> String {
 }
 
 fn line(columns: &[Column], text: impl Fn(Column) -> String) -> String {
-    columns
-        .iter()
-        .map(|it| format!("{:>1$}", text(*it), it.heading().1))
-        .collect::<Vec<_>>()
-        .concat()
+    let cell = |&column: &Column| match column {
+        Column::Topics => format!("  {}", text(column)),
+        _ => format!("{:>1$}", text(column), column.heading().1),
+    };
+    columns.iter().map(cell).collect()
+}
+
+/// Returns `[fast] ticks quotes`, cut to the width of the column.
+fn topics_text(shard: &ShardFigures) -> String {
+    let pool = shard.pool.iter().map(|pool| format!("[{pool}]"));
+    let words: Vec<String> =
+        pool.chain(shard.topics.iter().map(|load| load.topic.clone())).collect();
+    match words.join(" ") {
+        text if text.is_empty() => "-".into(),
+        text if text.len() <= TOPICS_WIDTH => text,
+        text => text.chars().take(TOPICS_WIDTH - 1).chain(['…']).collect(),
+    }
 }
 
 /// A share of at most 100 percent, as a bar of this many cells.

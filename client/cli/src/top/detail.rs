@@ -1,4 +1,4 @@
-//! The page of one shard: its stages, its lanes, and its slowest requests.
+//! The page of one shard: its stages, its lanes, its slowest requests, and its busiest topics.
 
 use corelog::BrokerId;
 use corelog::cluster::LaneStatus;
@@ -19,12 +19,20 @@ pub fn lines(snapshot: &Snapshot, id: (u32, u16)) -> Option<Vec<Line>> {
     let broker = BrokerId(id.0);
     let Reading::Answered { shards, slowest } = snapshot.brokers.get(&broker)? else { return None };
     let shard = shards.iter().find(|shard| shard.id() == id)?;
-    let own_lanes = snapshot.lanes.iter().filter(|it| it.lane.shard(shards.len() as u16).0 == id.1);
+    let layout = snapshot.cluster.broker(broker)?.layout();
+    let own_lanes = snapshot
+        .cluster
+        .lanes
+        .iter()
+        .filter(|lane| layout.shard_of(lane.lane, lane.class).0 == id.1);
     let slowest = slowest.iter().filter(|it| it.shard.0 == id.1).take(SLOWEST_SHOWN);
     let mut lines = summary(shard);
-    for table in
-        [stages(shard), lanes(broker, own_lanes), request_table(slowest.map(|it| (broker, it)))]
-    {
+    for table in [
+        stages(shard),
+        lanes(broker, own_lanes),
+        request_table(slowest.map(|it| (broker, it))),
+        topics(shard),
+    ] {
         if let Some((headings, rows)) = table.split_once('\n') {
             lines.extend([Line::default(), Style::Heading.of(headings)]);
             lines.extend(rows.lines().map(|row| Style::Plain.of(row)));
@@ -41,14 +49,22 @@ fn summary(figures: &ShardFigures) -> Vec<Line> {
     let pair = |p50, p99| format!("p50 {}, p99 {}", micros(p50), micros(p99));
     let (write, flush) = (pair(write_p50_us, write_p99_us), pair(flush_p50_us, flush_p99_us));
     let commits = count(figures.per_second.commits);
+    let pool = figures.pool.as_ref().map(|pool| format!(", in pool {pool}")).unwrap_or_default();
     vec![
-        Style::Heading.of(format!("broker {broker} shard {shard}")),
+        Style::Heading.of(format!("broker {broker} shard {shard}{pool}")),
         Style::Plain.of(format!(
             "busy {busy_percent}%, stolen {stolen_percent}%, queue {queue}, \
             connections {connections}, memory {used} of {budget}"
         )),
         Style::Plain.of(format!("{commits} commits/s: write {write}; flush {flush}")),
     ]
+}
+
+fn topics(shard: &ShardFigures) -> String {
+    let rows = shard.topics.iter().map(|load| {
+        row![load.topic, count(load.records_in), bytes(load.bytes_in), bytes(load.bytes_out)]
+    });
+    table(&["TOPIC", ">RECORDS/S", ">IN/S", ">OUT/S"], rows)
 }
 
 fn stages(shard: &ShardFigures) -> String {

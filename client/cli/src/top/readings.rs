@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use corelog::cluster::{ClusterStatusReply, LaneStatus};
-use corelog::{BrokerId, SlowRequest};
+use corelog::cluster::ClusterStatusReply;
+use corelog::{BrokerId, ShardId, SlowRequest};
 use corelog_admin::figures::ShardFigures;
 
 use crate::context::Context;
@@ -21,7 +21,7 @@ const SLOWEST_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Clone, Default)]
 pub struct Snapshot {
     pub brokers: BTreeMap<BrokerId, Reading>,
-    pub lanes: Vec<LaneStatus>,
+    pub cluster: ClusterStatusReply,
 }
 
 #[derive(Clone)]
@@ -57,7 +57,7 @@ impl Readings {
                 thread::sleep(interval);
                 match context.admin(&client).cluster() {
                     Ok(cluster) => shared.on_cluster(&context, cluster, &mut addresses),
-                    Err(_) => shared.latest().lanes.clear(),
+                    Err(_) => shared.latest().cluster.lanes.clear(),
                 }
             }
         });
@@ -94,7 +94,7 @@ impl Readings {
                 }
             });
         }
-        latest.lanes = cluster.lanes;
+        latest.cluster = cluster;
     }
 
     /// Reads one broker until a request fails, or the broker is no longer wanted.
@@ -104,7 +104,20 @@ impl Readings {
         loop {
             thread::sleep(self.interval);
             let after = admin.status("")?;
-            let shards = ShardFigures::between(id, &before, &after);
+            let mut shards = ShardFigures::between(id, &before, &after);
+
+            // A starting broker has no health yet, and its counters are still worth showing.
+            let loads =
+                admin.health().ok().and_then(|health| health.topic_loads).unwrap_or_default();
+            let broker = self.latest().cluster.broker(id).cloned();
+            for shard in &mut shards {
+                let pool = broker
+                    .as_ref()
+                    .and_then(|broker| broker.layout().pool_of(ShardId(shard.shard)));
+                shard.pool = pool.map(|pool| pool.to_string());
+                shard.set_topics(&loads);
+            }
+
             let slowest = admin.slow_requests(SLOWEST_WITHIN)?.requests;
             if !self.publish(id, member, Reading::Answered { shards, slowest }) {
                 return Ok(());

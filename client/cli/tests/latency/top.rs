@@ -66,7 +66,7 @@ fn operator_sorts_drills_down_pauses_resizes_and_quits() {
     tmux.run(&[
         "new-session",
         "-d",
-        "-x130",
+        "-x150",
         "-y40",
         "sh",
         "-c",
@@ -75,6 +75,9 @@ fn operator_sorts_drills_down_pauses_resizes_and_quits() {
         &scene.addresses,
     ]);
     tmux.shows(&scene, |it| shards(it) == ["1/0", "2/0", "3/0"] && it.contains("COMMITS/S"));
+    tmux.shows(&scene, |screen| {
+        screen.lines().any(|row| row.contains("3/0") && row.ends_with("orders"))
+    });
 
     tmux.press(&["Right"; 4]);
     tmux.shows(&scene, |it| it.contains("▼RECORDS/S") && shards(it) == ["3/0", "1/0", "2/0"]);

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
-use corelog_protocol::ids::{BrokerId, ClusterId, Epoch, LaneId, PartitionId, TopicId};
-use corelog_protocol::message::{PartitionPlace, TopicInfo, check_topic_name};
+use corelog_protocol::ids::{ClusterId, Epoch, LaneId, PartitionId, TopicId};
+use corelog_protocol::message::{PartitionPlace, ReplicaPlace, TopicInfo, check_topic_name};
 use corelog_protocol::random::Random;
 
 use super::context::{Context, Retry};
@@ -38,7 +38,7 @@ pub(crate) struct Topic {
     /// with fewer.
     pub partitions: Vec<usize>,
     /// Replicas of the topic's lanes.
-    pub replicas: BTreeMap<LaneId, Vec<BrokerId>>,
+    pub replicas: BTreeMap<LaneId, Vec<ReplicaPlace>>,
     /// Time of the last description.
     described_at: Monotonic,
     refresh: Refresh,
@@ -195,7 +195,7 @@ impl Topic {
         self.missing.is_awaited = false;
         self.replicas.clear();
         for replica in &info.replica_places {
-            self.replicas.entry(replica.lane).or_default().push(replica.broker);
+            self.replicas.entry(replica.lane).or_default().push(*replica);
         }
         former.is_some_and(|former| former != info.id)
     }

@@ -7,6 +7,7 @@
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, Offset, ShardId};
+use corelog_protocol::message::ReplicaPlace;
 
 use super::assignment::Assignment;
 use super::consumers::Consumers;
@@ -92,9 +93,14 @@ impl Consumers {
         if is_near(leader) {
             return None;
         }
-        let shard = |id: BrokerId| Some((id, partition.lane.shard(cx.cluster.get(id)?.shards)));
+        let shard = |ReplicaPlace { lane, broker, shard }| {
+            let shards = cx.cluster.get(broker)?.shards;
+            Some((broker, shard.unwrap_or(lane.shard(shards))))
+        };
         let replicas = cx.topics[partition.topic].replicas.get(&partition.lane)?.iter().copied();
-        let near = replicas.filter(|&id| id != leader && is_near(id)).filter_map(shard);
+        let near = replicas
+            .filter(|replica| replica.broker != leader && is_near(replica.broker))
+            .filter_map(shard);
         let near: Vec<_> = near.filter(|&(id, shard)| cx.is_reachable(id, shard)).collect();
         // Several followers in the rack share the partitions.
         let turn = (partition.id.0 as usize).checked_rem(near.len())?;

@@ -274,14 +274,15 @@ fn fetch_goes_to_the_follower_shard_with_the_replica() {
     let consumer = reader(&mut cluster, "c", 0);
     cluster.run(20);
     assert_eq!(read(&mut cluster, consumer), named(1..=1));
-    let lane = cluster.describe(1).places[0].lane;
+    let replica = cluster.describe(1).replica_places[2];
     let remote = cluster
         .scene
         .links
         .values()
         .find(|remote| remote.address == address(3))
         .expect("a connection to broker 3");
-    assert_eq!(remote.shard, lane.shard(4));
+    assert_eq!(Some(remote.shard), replica.shard);
+    assert_ne!(remote.shard, replica.lane.shard(4), "the number of the lane must not decide");
 }
 
 #[test]
@@ -309,7 +310,8 @@ fn leader_and_follower_partitions_of_one_shard_are_fetched_separately() {
     info.places[1].broker = BrokerId(1);
     let places = vec![broker_place(1, "a"), broker_place(2, "b")];
     info.brokers = Brokers { me: BrokerId(2), places };
-    info.replica_places = [1, 2].map(|id| ReplicaPlace { lane, broker: BrokerId(id) }).to_vec();
+    info.replica_places =
+        [1, 2].map(|id| ReplicaPlace { lane, broker: BrokerId(id), shard: None }).to_vec();
     scene.answer(&describe, &TopicDescribeReply { topic: info });
     let requests = scene.handshake();
     assert!(requests.iter().all(|request| scene.links[&request.link].address == address(1)));

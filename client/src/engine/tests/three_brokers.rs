@@ -295,7 +295,11 @@ impl ThreeBrokers {
         };
         let places = self.brokers.iter().enumerate().map(place).collect();
         info.brokers = Brokers { me: BrokerId(id), places };
-        let copy = |id| ReplicaPlace { lane: info.places[0].lane, broker: BrokerId(id) };
+        let copy = |id| ReplicaPlace {
+            lane: info.places[0].lane,
+            broker: BrokerId(id),
+            shard: Some(ShardId(id as u16)),
+        };
         info.replica_places = (1..=3).map(copy).collect();
         info
     }

@@ -9,6 +9,7 @@ use corelog_protocol::message::{
     BESIDE_CONFIG, ConfigAction, ConfigChange, TOPIC_CONFIGS_MAX, TopicAlter, TopicChanges,
     TopicCreate, TopicDelete, TopicDescribe, TopicList, is_state_topic,
 };
+use corelog_protocol::pool::POOL_CONFIG;
 
 use super::{AdminDeclaration, AdminRoute, Cost, Freshness, Invalid};
 use crate::refusal::{AUDIT_TOPIC_RESERVED, Detail, INTERNAL_TOPIC};
@@ -41,7 +42,21 @@ declare!(TopicDescribe {
 });
 
 declare!(TopicCreate {
-    rights: |create, check| check.creation(&create.name),
+    rights: |create, check| {
+        check.creation(&create.name)?;
+        // A hidden topic must get the same answer as a missing one.
+        let is_in_pool = |name: &str| {
+            let topic = check.metadata.topic(name).filter(|_| check.topic(Describe, name).is_ok());
+            let assignments = topic.into_iter().flat_map(|topic| &topic.assignments);
+            let mut lanes =
+                assignments.filter_map(|assignment| check.metadata.lane(assignment.lane));
+            lanes.any(|lane| lane.pool().is_some())
+        };
+        let value_of = |name| create.configs.iter().find(|config| config.name == name);
+        let uses_pool = value_of(POOL_CONFIG).is_some()
+            || value_of(BESIDE_CONFIG).is_some_and(|beside| is_in_pool(&beside.value));
+        if uses_pool { check.cluster(AlterConfigs) } else { Ok(()) }
+    },
     cost: |_| Cost::Request,
     validate: |create| {
         if !is_valid_name(&create.name) {
@@ -68,6 +83,10 @@ declare!(TopicAlter {
         let TopicChanges { partitions, force, .. } = alter.changes;
         if partitions.is_some() {
             check.topic(Alter, &alter.name)?;
+            if check.metadata.topic(&alter.name).is_some_and(|topic| topic.configs.pool().is_some())
+            {
+                check.cluster(AlterConfigs)?;
+            }
             let only_partitions = TopicChanges { partitions, force, ..TopicChanges::default() };
             if alter.changes == only_partitions && alter.configs.is_empty() {
                 return Ok(());

@@ -10,6 +10,7 @@ use corelog_protocol::message::{
     AbortedRange, Cleanup, CleanupChanges, CleanupPolicy, HealingState, HealingStatus, Operation,
     QueueSettings, SlowOutcome, SlowRequest, TopicChanges,
 };
+use corelog_protocol::pool::{LanePurpose, Pool, PoolName};
 
 use super::{DecodeError, Field, Reader, Writer, fields, values, variants};
 use crate::io::disk::DirectoryId;
@@ -50,6 +51,7 @@ variants!(Operation {
     34 => Upgrade { version },
     60 => PauseHealing { is_paused },
 });
+fields!(Pool { name, shards, lanes, disk(read_optional, write_optional) });
 fields!(HealingStatus { state, replicas_lost, wait_ms });
 fields!(AbortedRange { producer, first(read_offset), last(read_offset) });
 
@@ -65,6 +67,7 @@ values! {
         |reader| Self::ALL.get(usize::from(reader.u8()?)).copied().ok_or(DecodeError);
     ClusterId: |writer, id| writer.items(&[(id.0 >> 64) as u64, id.0 as u64]),
         |reader| Ok(Self(u128::from(reader.u64()?) << 64 | u128::from(reader.u64()?)));
+    PoolName: |writer, name| writer.text(name.as_str()), |reader| reader.text()?.parse().or(Err(DecodeError));
     DirectoryId: |writer, id| writer.u16(id.0), |reader| reader.u16().map(Self);
     ErrorCode: |writer, code| writer.u16(code.to_wire()), |reader| Self::from_wire(reader.u16()?).ok_or(DecodeError);
     String: |writer, text| writer.text(text), |reader| reader.text().map(Self::from);
@@ -72,6 +75,25 @@ values! {
     Range<Offset>: |writer, range| writer.items(&[range.start, range.end]), |reader| {
         Some(read_offset(reader)?..read_offset(reader)?).filter(|range| !range.is_empty()).ok_or(DecodeError)
     };
+}
+
+impl Field for LanePurpose {
+    fn write(&self, writer: &mut Writer) {
+        match *self {
+            Self::Ordinary => writer.u8(0),
+            Self::MadeFor(pool) => writer.put(&(1u8, pool)),
+            Self::GivenTo(pool) => writer.put(&(2u8, pool)),
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match reader.u8()? {
+            0 => Ok(Self::Ordinary),
+            1 => reader.get().map(Self::MadeFor),
+            2 => reader.get().map(Self::GivenTo),
+            _ => Err(DecodeError),
+        }
+    }
 }
 
 /// A small set, such as the replicas of a lane: count as u8, then the elements. Callers validate the set, since an empty

@@ -3,6 +3,7 @@
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::random::Random;
 use corelog_protocol::ids::{Epoch, Lsn, Position};
+use corelog_protocol::pool::Pool;
 use corelog_replica::{FollowerProgress, LaneLoad, LaneProgress, LaneReport, Rates};
 
 use super::*;
@@ -303,4 +304,19 @@ fn balancing_random_clusters_terminates_and_never_raises_the_highest_load() {
         }
     }
     assert!(moves > 100, "{moves}");
+}
+
+#[test]
+fn busy_pool_keeps_its_lanes_and_hides_no_other_imbalance() {
+    let lanes = [("123", 60_000), ("123", 40_000), ("123", 900_000), ("123", 900_000)];
+    let mut cluster = TestCluster::new(3, &lanes);
+    let mut record = BrokerRecord::for_test(BrokerId(1), 2);
+    record
+        .options
+        .pools
+        .push(Pool { lanes: vec![LaneId(3), LaneId(4)], ..Pool::new("fast".parse().unwrap(), 1) });
+    cluster.state.apply(&Command::BrokerRegister { record });
+
+    assert_eq!(cluster.look(), None);
+    assert_eq!(cluster.look(), Some((1, 2)));
 }

@@ -1,6 +1,7 @@
 //! The table of topic configs: Kafka's names and a few of Corelog's own, each with its number in the metadata, its rule and its default.
 
 use corelog_protocol::message::STRING_BYTES_MAX;
+use corelog_protocol::pool::PoolName;
 
 use super::ConfigError;
 
@@ -33,6 +34,7 @@ enum Rule {
     ListOf(&'static [&'static str]),
     /// `*`, or a list of `partition:broker`.
     Replicas,
+    Pool,
 }
 
 struct Definition {
@@ -112,6 +114,7 @@ keys! {
     37 INTERNAL_SEGMENT_BYTES "internal.segment.bytes" "": Rule::Int(i32::MIN, i32::MAX), "a 32-bit integer";
     38 KAFKA_FACTOR "kafka.replication.factor" "32767": Rule::Int(1, 32_767), "an integer from 1 to 32767";
     39 PROTECTED "deletion.protected" "false": Rule::Boolean, "true or false";
+    40 POOL "pool" "": Rule::Pool, "a name of 1 to 32 characters of [a-z0-9_-]";
 }
 
 impl ConfigKey {
@@ -121,12 +124,13 @@ impl ConfigKey {
     }
 
     /// The keys that Kafka has too. Its port neither shows nor changes any other key, so its tools see no drift in them.
+    /// The exception is `pool`, which they can set at the creation, and then read.
     pub fn all_of_kafka() -> impl Iterator<Item = Self> {
         Self::all().filter(|key| key.is_of_kafka())
     }
 
     pub fn is_of_kafka(self) -> bool {
-        !matches!(self, Self::KAFKA_FACTOR | Self::PROTECTED)
+        !matches!(self, Self::KAFKA_FACTOR | Self::PROTECTED | Self::POOL)
     }
 
     pub fn with_name(name: &str) -> Option<Self> {
@@ -165,7 +169,7 @@ impl ConfigKey {
             Rule::Int(..) => ConfigType::Int,
             Rule::Long(_) => ConfigType::Long,
             Rule::Ratio => ConfigType::Double,
-            Rule::OneOf(_) => ConfigType::String,
+            Rule::OneOf(_) | Rule::Pool => ConfigType::String,
             Rule::ListOf(_) | Rule::Replicas => ConfigType::List,
         }
     }
@@ -216,6 +220,7 @@ impl Rule {
                 let number: f64 = value.parse().ok()?;
                 (0.0..=1.0).contains(&number).then(|| format!("{number:?}"))
             }
+            Self::Pool => value.parse::<PoolName>().is_ok().then(|| value.into()),
             Self::OneOf(words) => words.contains(&value).then(|| value.into()),
             Self::ListOf(words) => normalize_list(value, |item| words.contains(&item)),
             Self::Replicas if value == "*" => Some(value.into()),

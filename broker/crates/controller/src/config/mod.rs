@@ -13,6 +13,7 @@ mod key;
 
 use corelog_base::codec::{DecodeError, Field, Reader, Writer};
 use corelog_protocol::message::{Cleanup, CleanupPolicy, ConfigAction, RETENTION_MS_DEFAULT};
+use corelog_protocol::pool::PoolName;
 use key::items;
 pub use key::{ConfigKey, ConfigType};
 
@@ -74,6 +75,10 @@ impl ConfigEdit {
         Ok(Self { key, action, value })
     }
 
+    pub fn key(&self) -> ConfigKey {
+        self.key
+    }
+
     /// Turns the deletion of the retention into the operator's default, if that is longer than the built-in one. A client
     /// that expects either of the two then loses no record.
     pub fn with_default_retention(self, retention_ms: Option<u64>) -> Self {
@@ -122,6 +127,15 @@ impl TopicConfigs {
     /// The most replicas that Kafka's port lists for a partition: the factor that a Kafka client has asked for, if any.
     pub fn listed_replicas_max(&self) -> usize {
         self.integer(ConfigKey::KAFKA_FACTOR) as usize
+    }
+
+    /// The pool whose lanes take the topic's partitions.
+    pub fn pool(&self) -> Option<PoolName> {
+        self.get(ConfigKey::POOL)?.parse().ok()
+    }
+
+    pub fn set_pool(&mut self, pool: PoolName) {
+        self.set(ConfigKey::POOL, pool.as_str().into());
     }
 
     /// The configs that are set, by key.

@@ -27,7 +27,9 @@ fn change_policy(configs: &mut TopicConfigs, policy: CleanupPolicy) {
 
 #[test]
 fn defaults_obey_their_rules_and_equal_the_native_defaults() {
-    for key in ConfigKey::all().filter(|key| *key != ConfigKey::INTERNAL_SEGMENT_BYTES) {
+    for key in ConfigKey::all()
+        .filter(|key| ![ConfigKey::INTERNAL_SEGMENT_BYTES, ConfigKey::POOL].contains(key))
+    {
         assert_eq!(key.normalize(key.default_value()).as_deref(), Ok(key.default_value()));
         assert_eq!(ConfigKey::with_name(key.name()), Some(key));
     }

@@ -44,6 +44,7 @@ impl Rig {
             kafka: String::new(),
             disks: vec![DiskStatus { disk: 0, free_bytes: Some(100 * GIB), has_failed: false }],
             cluster_version: 3,
+            pools: Vec::new(),
         };
         let lane = |(id, text): (u32, &str)| LaneStatus {
             lane: LaneId(id),

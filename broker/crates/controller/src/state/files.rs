@@ -104,6 +104,7 @@ impl State {
             // The files of the other copies may serve a later reassignment, and have promised this epoch.
             epoch: lane.epoch,
             erasure: lane.erasure,
+            class: lane.class,
             ..LaneRecord::new(lane.id, [replica].into())
         };
         let mut state = self.clone();

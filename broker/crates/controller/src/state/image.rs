@@ -1,12 +1,13 @@
 //! Encodes the state as the image of a Raft snapshot, and decodes it.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders, 8 healing paused, 16 admissions, 32 bucket | 0 u16
+//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders, 8 healing paused, 16 admissions, 32 bucket, 64 pools | 0 u16
 //! version u64 | next_topic u32 | next_partition u32
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
 //! first lanes u32 | cluster version u16 | replicas u8 (0: not set) | bytes per second of copies u64
 //! count u32, count x lane                                        lanes 1, 2, 3, ...
+//! for each lane: 0 u8, or 1 u8 (made for) or 2 u8 (given to) and a pool's name    only with pools
 //! count u32, count x (broker u32, incarnation u64, version u64, count u32, count x lane u32)    only with admissions
 //! count u32, count x topic | count u32, count x (first u32, count u32)      deleted partitions
 //! count u32, count x (group, configs), see `group_configs.rs`    only with groups
@@ -50,6 +51,8 @@ const HEALING_PAUSED: u8 = 8;
 const WITH_ADMISSIONS: u8 = 16;
 /// Added to the tag if the cluster has a bucket.
 const WITH_BUCKET: u8 = 32;
+/// Added to the tag if a lane belongs to a pool.
+const WITH_POOLS: u8 = 64;
 
 /// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.
 const VERSION_MAX: u64 = 1 << 62;
@@ -61,13 +64,15 @@ impl State {
         let has_groups = !self.group_configs.is_empty();
         let has_holders = !self.holders.is_empty();
         let has_admissions = !self.admissions.is_empty();
+        let has_pools = self.has_pooled_lanes();
         let tag = IMAGE_TAG
             + u8::from(has_access) * WITH_ACCESS
             + u8::from(has_groups) * WITH_GROUPS
             + u8::from(has_holders) * WITH_HOLDERS
             + u8::from(self.is_healing_paused) * HEALING_PAUSED
             + u8::from(has_admissions) * WITH_ADMISSIONS
-            + u8::from(self.bucket.is_some()) * WITH_BUCKET;
+            + u8::from(self.bucket.is_some()) * WITH_BUCKET
+            + u8::from(has_pools) * WITH_POOLS;
         let mut writer = Writer::new(IMAGE_FORMAT, tag);
 
         writer.u64(self.version);
@@ -80,6 +85,9 @@ impl State {
         writer.put(&self.settings);
         writer.u32(self.lanes.len() as u32);
         self.lanes.iter().for_each(|lane| lane.write(&mut writer));
+        if has_pools {
+            self.lanes.iter().for_each(|lane| writer.put(&lane.class.purpose));
+        }
         if has_admissions {
             writer.put(&self.admissions);
         }
@@ -128,7 +136,7 @@ impl State {
     pub fn from_image(body: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(body, IMAGE_FORMAT)?;
         let parts = tag.wrapping_sub(IMAGE_TAG);
-        if parts >= 2 * WITH_BUCKET {
+        if parts >= 2 * WITH_POOLS {
             return Err(DecodeError);
         }
 
@@ -149,6 +157,9 @@ impl State {
             let id = ids.next().ok_or(DecodeError)?;
             LaneRecord::read(id, reader)
         })?);
+        if parts & WITH_POOLS != 0 {
+            state.read_lane_classes(&mut reader)?;
+        }
         if parts & WITH_ADMISSIONS != 0 {
             state.admissions = reader.get_if(|admissions: &Vec<_>| !admissions.is_empty())?;
         }

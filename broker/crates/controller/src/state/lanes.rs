@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, TopicId};
 use corelog_protocol::message::{FailedPrecondition, LANES_MAX};
+use corelog_protocol::pool::PoolName;
 
 use super::{Outcome, State};
 use crate::Command;
@@ -19,7 +20,7 @@ impl State {
         if !self.lanes.is_empty() {
             return Outcome::Invalid;
         }
-        match self.add_lanes(LaneId(1), lanes) {
+        match self.add_lanes(None, LaneId(1), lanes) {
             Outcome::Applied => {
                 self.first_lanes = lanes.len() as u32;
                 let supported = self.brokers.iter().map(|broker| broker.cluster_version).min();
@@ -30,7 +31,12 @@ impl State {
         }
     }
 
-    pub(super) fn add_lanes(&mut self, first: LaneId, lanes: &[Arc<[LaneReplica]>]) -> Outcome {
+    pub(super) fn add_lanes(
+        &mut self,
+        pool: Option<PoolName>,
+        first: LaneId,
+        lanes: &[Arc<[LaneReplica]>],
+    ) -> Outcome {
         let are_sets =
             lanes.iter().all(|set| is_valid_replica_set(set) && self.are_on_known_brokers(set));
         let before = self.lanes.len();
@@ -43,8 +49,11 @@ impl State {
         if before + lanes.len() > LANES_MAX {
             return Outcome::LimitReached;
         }
-        let record =
-            |(set, id): (&Arc<[LaneReplica]>, u32)| LaneRecord::new(LaneId(id), Arc::clone(set));
+        let class = self.class_of_next_lane(pool);
+        let record = |(set, id): (&Arc<[LaneReplica]>, u32)| LaneRecord {
+            class,
+            ..LaneRecord::new(LaneId(id), Arc::clone(set))
+        };
         Arc::make_mut(&mut self.lanes).extend(lanes.iter().zip(first.0..).map(record));
         self.partition_counts.resize(self.lanes.len(), 0);
         Outcome::Applied

@@ -115,6 +115,11 @@ fn read(key: &str, default: &Value, text: &str) -> Result<Value, String> {
         Value::Boolean(_) => {
             text.trim().parse().map(Value::Boolean).map_err(|_| "write true or false".to_owned())
         }
+        Value::Array(_) if key == "pools" && !text.is_empty() => {
+            let table = format!("{key} = {text}").parse::<Table>().ok();
+            let advice = r#"write a list as in the file, like [{ name = "fast", shards = 1 }]"#;
+            table.and_then(|mut table| table.remove(key)).ok_or_else(|| advice.to_owned())
+        }
         Value::Array(elements) => {
             let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
             match elements.first() {

@@ -14,6 +14,7 @@ mod kafka;
 mod layout;
 mod listen;
 mod listeners;
+mod pools;
 mod removed;
 mod security;
 mod sizes;
@@ -37,6 +38,7 @@ pub(crate) use kafka::Advertised;
 pub use kafka::KafkaSettings;
 pub use listen::Listen;
 pub use listeners::Listener;
+pub use pools::PoolSettings;
 pub use security::{OauthSettings, PrincipalSetting, SecuritySettings, TlsSettings};
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +60,8 @@ pub struct Config {
     pub shards: usize,
     /// Cores for the shards, in order. Empty: the cores that the process may use.
     pub cores: Vec<usize>,
+    /// Reserves the last shards for the topics that name a pool.
+    pub pools: Vec<PoolSettings>,
     /// Free disk space that each data directory must have at the first start. Later only the cleaner may use it.
     pub free_bytes_min: u64,
     /// Minimum severity of log lines: error, warn, info, debug or trace. `corelogd` reads it again at SIGHUP.
@@ -175,6 +179,7 @@ impl Default for Config {
             data: vec![PathBuf::from("data")],
             shards: 0,
             cores: Vec::new(),
+            pools: Vec::new(),
             free_bytes_min: 1 << 30,
             log_level: "info".into(),
             log_format: LogFormat::Text,
@@ -298,7 +303,7 @@ impl Config {
         let defaults = Self::default();
         self.is_volatile = true;
         if self.shards == defaults.shards && self.cores.is_empty() {
-            self.shards = 1;
+            self.shards = 1 + self.pools.iter().map(|pool| usize::from(pool.shards)).sum::<usize>();
         }
         if self.log.segment_bytes == defaults.log.segment_bytes {
             self.log.segment_bytes = 8 << 20;
@@ -343,6 +348,8 @@ impl Config {
         self.cluster.check()?;
         self.kafka.check(&self.cluster)?;
         self.check_listeners()?;
+        // The number of shards may depend on the host, so the start checks the pools again.
+        self.pools_within(SHARDS_MAX.into())?;
         within("shards", self.shards as u64, 0, SHARDS_MAX as u64)?;
         if !self.cores.is_empty() && self.shards > self.cores.len() {
             return Err(ConfigError(format!(
@@ -372,7 +379,7 @@ impl Config {
         }
         within!(log.segment_bytes, SEGMENT_BYTES_MIN as u64, SEGMENT_BYTES_MAX as u64);
         within!(log.scrub_bytes_per_second, 0, 1 << 30);
-        within!(log.lanes_per_shard, 1, u64::from(LANES_PER_SHARD_MAX));
+        within!(log.lanes_per_shard, 0, u64::from(LANES_PER_SHARD_MAX));
         within!(log.lanes_per_shard_max, 1, u64::from(LANES_PER_SHARD_MAX));
         within!(log.commits_in_flight, 1, COMMITS_IN_FLIGHT_MAX as u64);
         within!(memory.io_bytes, 64 << 10, 1 << 30);

@@ -46,7 +46,7 @@ impl FurtherPorts {
             let advertised = listener.advertised();
             let address = name_resolution::await_address("listeners", &advertised, listener.listen);
             further.advertised.native.insert(listener.name, address);
-            further.bind_nodes(listener, Protocol::Native, 1, shards)?;
+            further.bind_nodes(listener, Protocol::Native, 1, config.ordinary_shards(shards))?;
         }
 
         let layout = config.kafka.nodes;
@@ -62,7 +62,8 @@ impl FurtherPorts {
             let endpoint =
                 KafkaEndpoint { host: listener.host.as_str().into(), port: listener.port, layout };
             further.advertised.kafka.insert(listener.name, endpoint);
-            further.bind_nodes(listener, Protocol::Kafka, node_count, shards)?;
+            let listening = if node_count == 1 { config.ordinary_shards(shards) } else { shards };
+            further.bind_nodes(listener, Protocol::Kafka, node_count, listening)?;
         }
         Ok(further)
     }

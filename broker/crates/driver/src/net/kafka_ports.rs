@@ -1,7 +1,7 @@
 //! Binds the ports for Kafka's clients, and works out what the broker advertises to them.
 //!
-//! Each shard gets one socket. With a node per broker they share a port, and the kernel spreads the connections. With a node
-//! per shard each has a port of its own, one above that of the previous shard.
+//! With a node per broker the shards outside the pools share a port, and the kernel spreads the connections. With a node
+//! per shard every shard has a port of its own, one above that of the previous shard.
 //!
 //! The automatic port gives way to another program, but only until the broker has served on it once. From then on clients
 //! rely on it, and a file in the data directory says so.
@@ -38,7 +38,7 @@ pub(crate) const CLAIM_FILE: &str = "kafka.port";
 /// The bound ports of a broker. They do not listen yet.
 #[derive(Debug)]
 pub struct KafkaPorts {
-    /// One per shard.
+    /// One per shard that listens.
     sockets: Vec<Socket>,
     /// One per node.
     addresses: Vec<SocketAddr>,
@@ -63,12 +63,13 @@ impl KafkaPorts {
         let (claim, near) = (directory.join(CLAIM_FILE), near_address(config.listen));
         let is_claimed =
             fs::read_to_string(&claim).is_ok_and(|text| text == near.port().to_string());
+        let ordinary = config.ordinary_shards(shards);
         let (sockets, addresses) = match (config.kafka.listen, layout) {
             (Listen::Off, _) => return Ok(None),
             // The configuration's check has refused this with a node per shard.
-            (Listen::Auto, _) if is_claimed => bind_shared(near, shards)?,
-            (Listen::Auto, _) => bind_near(near, shards)?,
-            (Listen::At(address), NodeLayout::Brokers) => bind_shared(address, shards)?,
+            (Listen::Auto, _) if is_claimed => bind_shared(near, ordinary)?,
+            (Listen::Auto, _) => bind_near(near, ordinary)?,
+            (Listen::At(address), NodeLayout::Brokers) => bind_shared(address, ordinary)?,
             (Listen::At(first), NodeLayout::Shards) => bind_range(first, shards)?,
         };
         let first = addresses[0];

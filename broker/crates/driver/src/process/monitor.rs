@@ -162,7 +162,8 @@ impl Monitor {
             shards[0].send(Command::HealthReport(report.encode()));
         }
         let changes = results.evaluator.evaluate(&facts, report);
-        let health = results.evaluator.reply();
+        let topic_loads = Some(results.reporter.topic_loads());
+        let health = HealthReply { topic_loads, ..results.evaluator.reply() };
         results.evaluated_at = Some(Instant::now());
         // Sent even if unchanged: a shard refuses to answer with an old result.
         for shard in shards {

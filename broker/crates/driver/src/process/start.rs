@@ -23,7 +23,7 @@ use socket2::Socket;
 use super::fatal::FatalReason;
 use super::security;
 use super::start_error::StartError;
-use crate::broker::random_u128;
+use crate::broker::{random_u128, should_pin};
 use crate::config::{Config, ConfigError};
 use crate::disk::directories::{
     Directories, Expected, {self},
@@ -67,7 +67,7 @@ pub struct Resources {
     /// Absolute paths.
     pub directories: Vec<PathBuf>,
     pub locks: Vec<File>,
-    /// One per shard, bound and not yet listening.
+    /// One per ordinary shard, bound and not yet listening.
     pub listeners: Vec<Socket>,
     pub address: SocketAddr,
     /// `None`: the listener for Kafka's clients is switched off.
@@ -76,6 +76,21 @@ pub struct Resources {
 }
 
 impl Prepared {
+    /// The cores for the threads that are no shards. By default they only avoid the pools. Empty: they are not moved.
+    pub fn housekeeping_cores(&self, config: &Config) -> Vec<usize> {
+        let sizing = &self.resources.sizing;
+        let named = &config.runtime.housekeeping_cores;
+        if !named.is_empty() || config.pools.is_empty() || !should_pin(config, sizing) {
+            return named.clone();
+        }
+
+        let reserved = &sizing.cores[config.ordinary_shards(sizing.cores.len())..];
+        corelog_tuning::allowed_cores()
+            .into_iter()
+            .filter(|core| !reserved.contains(core))
+            .collect()
+    }
+
     /// Address for clients: the configured one, with the port that the kernel chose.
     pub fn address(&self) -> SocketAddr {
         self.resources.address
@@ -110,7 +125,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     }
     let keyring = security::open_keyring(config)?;
     let (resources, warnings) = acquire(config)?;
-    inspect::check_cluster_version(&resources.directories)?;
+    inspect::check_cluster_version(&resources.directories, !config.pools.is_empty())?;
     let expected = Expected {
         cluster: config.cluster.cluster_id()?.map(ClusterId),
         number: config.cluster.broker,
@@ -172,13 +187,15 @@ fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
     let refusal = report.findings.iter().find(|finding| finding.refusal && !may_be(finding.topic));
     refuse_if(refusal)?;
     let sizing = report.sizing;
+    config.pools_within(sizing.cores.len())?;
     let locks = directories.iter().map(lock).collect::<Result<Vec<_>, _>>()?;
     let folders = directories.iter().flat_map(|path| identity::FOLDERS.map(|name| path.join(name)));
     for folder in folders.filter(|path| path.exists()) {
         check_access(&folder)?;
     }
-    let (listeners, address) = port::bind_with_retry(config.listen, sizing.cores.len())
-        .map_err(|error| StartError::Listen { address: config.listen, error })?;
+    let (listeners, address) =
+        port::bind_with_retry(config.listen, config.ordinary_shards(sizing.cores.len()))
+            .map_err(|error| StartError::Listen { address: config.listen, error })?;
     let kafka = KafkaPorts::bind(config, sizing.cores.len(), &directories[0])?;
     let further = FurtherPorts::bind(config, sizing.cores.len())?;
     Ok((
@@ -197,6 +214,7 @@ pub fn check_sizing(config: &Config, brokers: usize) -> Result<(Sizing, Vec<Find
     let (sizing, findings) =
         Sizing::new(&wanted(config, brokers), &corelog_tuning::allowed_cores(), &cgroup);
     refuse_if(findings.iter().find(|finding| finding.refusal))?;
+    config.pools_within(sizing.cores.len())?;
     Ok((sizing, findings))
 }
 

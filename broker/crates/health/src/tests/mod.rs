@@ -12,6 +12,7 @@ use corelog_controller::view::View;
 use corelog_controller::{BrokerRecord, Command, State, TopicSettings};
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset};
 use corelog_protocol::message::{HealingState, HealingStatus};
+use corelog_protocol::pool::Pool;
 
 use super::observation::{ClusterFacts, Follower, Observation};
 use super::report::{BrokerReport, Disk, Fault, Membership};
@@ -458,4 +459,38 @@ fn certificate_warns_before_its_end_and_is_critical_on_its_last_day() {
     );
     rig.reports[1].faults = vec![Fault::AuditDropped { dropped: 7, unstored: 0 }];
     assert_eq!(rig.after(1), "audit_dropped");
+}
+
+#[test]
+fn pool_is_a_finding_while_a_broker_lacks_it_or_its_isolation_fails() {
+    let mut rig = Rig::new(3, 3);
+    let name = "fast".parse().unwrap();
+    let register = |rig: &mut Rig, id, lanes: &[u32], disk| {
+        let mut record = BrokerRecord::for_test(BrokerId(id), 2);
+        record.options.pools.push(Pool {
+            name,
+            shards: 1,
+            lanes: lanes.iter().copied().map(LaneId).collect(),
+            disk,
+        });
+        let mut state = rig.facts.view.state().clone();
+        state.apply(&Command::BrokerRegister { record });
+        state.apply(&Command::LaneGive { lane: LaneId(2), pool: Some(name) });
+        rig.facts.view = Arc::new(View::new(rig.facts.me, state, 0, Vec::new()));
+        rig.after(1)
+    };
+
+    register(&mut rig, 1, &[2], None);
+    assert_eq!(register(&mut rig, 2, &[2], None), "pool_missing");
+    let summary = &rig.evaluator.reply().findings[0].summary;
+    assert!(summary.starts_with("broker 3 runs lane 2 (topics t1, t4, t7)"), "{summary}");
+    assert_eq!(register(&mut rig, 3, &[2, 99], None), "pool_missing");
+
+    assert_eq!(register(&mut rig, 3, &[2], Some(1)), "");
+    assert_eq!(rig.after(30), "pool_not_isolated");
+    assert_eq!(register(&mut rig, 3, &[2], None), "");
+
+    rig.reports[1].faults.push(Fault::PoolForwarded { pool: name });
+    assert_eq!(rig.after(20), "");
+    assert_eq!(rig.after(20), "pool_not_isolated");
 }

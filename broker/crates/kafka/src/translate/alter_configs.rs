@@ -209,7 +209,8 @@ pub(super) fn check_config(name: &str, action: ConfigAction, value: &str) -> Res
 }
 
 fn is_known_to_kafka(topic_config: &str) -> bool {
-    ConfigKey::with_name(topic_config).is_some_and(ConfigKey::is_of_kafka)
+    ConfigKey::with_name(topic_config)
+        .is_some_and(|key| key.is_of_kafka() || key == ConfigKey::POOL)
 }
 
 /// A change of a config that is the same for all groups is accepted only if it is true already.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use corelog_controller::{LaneAssignment, LaneRecord, REPLICAS_MAX, View};
 use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::pool::{LanePurpose, PoolName};
 
 use super::changes::{Failure, repeated};
 use crate::{Broker, KafkaError};
@@ -71,6 +72,7 @@ impl<'a> Assigner<'a> {
     pub async fn choose_lanes(
         &mut self,
         broker: &Broker,
+        pool: Option<PoolName>,
         existing: &[LaneAssignment],
         factor: usize,
         assignments: &[&[i32]],
@@ -88,7 +90,7 @@ impl<'a> Assigner<'a> {
                 broker.take_turn().await;
             }
 
-            let lane = self.best_lane(&of_topic, factor, nodes)?;
+            let lane = self.best_lane(pool, &of_topic, factor, nodes)?;
             *of_topic.entry(lane).or_default() += 1;
             *self.partition_counts.entry(lane).or_default() += 1;
             chosen.push(lane);
@@ -99,6 +101,7 @@ impl<'a> Assigner<'a> {
     /// A lane that the wished leader leads comes first, then one whose followers read back as assigned, then the emptiest.
     fn best_lane(
         &mut self,
+        pool: Option<PoolName>,
         of_topic: &BTreeMap<LaneId, u32>,
         factor: usize,
         nodes: &[i32],
@@ -122,11 +125,15 @@ impl<'a> Assigner<'a> {
                 self.partition_counts.get(&id).copied(),
             )
         };
-        let candidates = of_leader.into_iter().flatten();
+        let candidates = of_leader
+            .into_iter()
+            .flatten()
+            .filter(|other| other.lane.class.purpose == LanePurpose::of_topic(pool));
         let best = candidates.filter(|other| has_brokers(other.lane, &brokers)).min_by_key(rank);
         best.map(|candidate| candidate.lane.id).ok_or_else(|| {
-            invalid_assignment(format!(
-                "no lane has replicas on the nodes {nodes:?}: partitions share lanes, which \
+            let of_pool = pool.map(|pool| format!(" of the pool {pool:?}")).unwrap_or_default();
+invalid_assignment(format!(
+"no lane{of_pool} has replicas on the nodes {nodes:?}: partitions share lanes, which \
                  `corelog cluster status --all` lists"
             ))
         })

@@ -62,7 +62,7 @@ pub(super) struct Config {
     pub value: Option<String>,
     pub source: Source,
     value_type: ConfigType,
-    is_read_only: bool,
+    pub is_read_only: bool,
     /// `None` for the configs of brokers and groups.
     key: Option<ConfigKey>,
 }
@@ -200,7 +200,8 @@ fn configs_of(
 
 /// Returns all configs of a topic, set or not.
 pub(super) fn topic_configs(view: &View, configs: &TopicConfigs) -> impl Iterator<Item = Config> {
-    ConfigKey::all_of_kafka().filter_map(move |key| {
+    let pool = configs.pool().map(|_| ConfigKey::POOL);
+    ConfigKey::all_of_kafka().chain(pool).filter_map(move |key| {
         let (value, source) = match configs.get(key) {
             Some(value) => (value.into(), Source::Topic),
             // Kafka hides this config unless it is set.
@@ -217,7 +218,8 @@ pub(super) fn topic_configs(view: &View, configs: &TopicConfigs) -> impl Iterato
             value: Some(value),
             source,
             value_type: key.value_type(),
-            is_read_only: false,
+            // MirrorMaker copies no read-only config, and its target may not know this one.
+            is_read_only: key == ConfigKey::POOL,
             key: Some(key),
         })
     })

@@ -45,8 +45,10 @@ pub(super) async fn call_leaders(
     broker.reserve(requests.len() * CALL_BYTES).await;
     let request_at = |at: usize| {
         let (view, request) = (broker.view(), &requests[at]);
-        let location = view.locate(request.partition(), broker.identity().shards);
-        match location.and_then(|location| location.broker) {
+        let partition = request.partition();
+        let assignment =
+            view.state().topic_of(partition).and_then(|topic| topic.assignment(partition));
+        match assignment.and_then(|assignment| view.lane(assignment.lane)?.leader_id()) {
             Some(leader) if leader != view.me() => AdminRequest::Relay(request.clone()).into(),
             _ => request.to_request(),
         }

@@ -144,7 +144,7 @@ async fn check_new_topic<'v>(
         create.configs.retain(|earlier| earlier.name != config.name);
         create.configs.push(TopicConfig { name: config.name.clone(), value: value.clone() });
     }
-    new_topic_configs(&create)?;
+    let pool = new_topic_configs(&create)?.pool();
 
     let mut lanes = Vec::new();
     let (partitions, factor) = match topic.assignments.first() {
@@ -156,7 +156,7 @@ async fn check_new_topic<'v>(
             let factor = first.broker_ids.len();
             let assignments = sorted_assignments(topic)?;
             let assigner = assigner.get_or_insert_with(|| Assigner::new(view));
-            lanes = assigner.choose_lanes(broker, &[], factor, &assignments).await?;
+            lanes = assigner.choose_lanes(broker, pool, &[], factor, &assignments).await?;
             (lanes.len() as i32, Some(factor))
         }
     };
@@ -240,6 +240,7 @@ fn created_configs(
             name: config.name.into(),
             value: config.value,
             config_source: config.source as i8,
+            read_only: config.is_read_only,
             ..Default::default()
         });
     }
@@ -367,7 +368,9 @@ async fn check_new_partitions<'v>(
         let assignments: Vec<&[i32]> =
             assignments.iter().map(|assignment| &assignment.broker_ids[..]).collect();
         let assigner = assigner.get_or_insert_with(|| Assigner::new(view));
-        lanes = assigner.choose_lanes(broker, &topic.assignments, factor, &assignments).await?;
+        lanes = assigner
+            .choose_lanes(broker, topic.configs.pool(), &topic.assignments, factor, &assignments)
+            .await?;
     }
 
     // Kafka adds partitions to a compacted topic, and its clients cannot force a change. A queue's order stays protected.

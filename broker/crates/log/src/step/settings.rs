@@ -4,8 +4,8 @@
 //! [`LogConfig`](crate::LogConfig) of each lane from it.
 
 use corelog_base::limits::{
-    COMMITS_IN_FLIGHT_MAX, LANES_PER_SHARD_DEFAULT, LANES_PER_SHARD_GROWN_DEFAULT,
-    SCRUB_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT,
+    COMMITS_IN_FLIGHT_MAX, LANES_PER_SHARD_GROWN_DEFAULT, SCRUB_BYTES_DEFAULT,
+    SEGMENT_BYTES_DEFAULT,
 };
 use corelog_protocol::message::RETENTION_MS_DEFAULT;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ pub struct LogSettings {
     pub segment_bytes: u64,
     /// Rate at which each shard verifies the checksums of its older segments. 0: never.
     pub scrub_bytes_per_second: u64,
-    /// Lanes led per shard at the first start of a data directory.
+    /// Lanes led per shard at the first start of a data directory. 0: two, but at most eight for the broker.
     pub lanes_per_shard: u32,
     /// Lanes are added for many partitions until a shard leads so many.
     pub lanes_per_shard_max: u32,
@@ -46,7 +46,7 @@ impl Default for LogSettings {
             retention_ms: RETENTION_MS_DEFAULT,
             segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
             scrub_bytes_per_second: SCRUB_BYTES_DEFAULT,
-            lanes_per_shard: u32::from(LANES_PER_SHARD_DEFAULT),
+            lanes_per_shard: 0,
             lanes_per_shard_max: u32::from(LANES_PER_SHARD_GROWN_DEFAULT),
             commits_in_flight: COMMITS_IN_FLIGHT_MAX as u32,
             flush: FlushMethod::Fdatasync,

@@ -4,10 +4,11 @@
 
 use std::sync::Arc;
 
-use corelog_api::refusal::{Detail, INTERNAL_TOPIC, NOT_LEADER, OVERLOADED};
+use corelog_api::refusal::{Detail, INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UPGRADE_REQUIRED};
 use corelog_api::{
     Refusal, Reply, Rights, Subject, TopicEdit, TopicInLanes, config_edits, new_topic_configs,
 };
+use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::topic::{AUDIT_TOPIC, is_internal_name};
 use corelog_controller::view::View;
@@ -20,6 +21,7 @@ use corelog_protocol::message::{
     TRANSACTIONS_TOPIC, TopicAlter, TopicCreate, TopicDelete, TopicDescribeReply, TopicList,
     TopicListReply, TopicSummary, is_state_topic,
 };
+use corelog_protocol::pool::PoolName;
 
 use crate::Cx;
 use crate::cluster::refusal_of_outcome;
@@ -33,6 +35,19 @@ const NO_NEIGHBOR: Refusal = Refusal::new(
     "`beside` names it, but it does not exist: create it first",
 );
 
+const UNKNOWN_POOL: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "no broker has it: choose one from `corelog cluster pools`, or add it to the brokers' \
+     setting `pools` and restart them",
+);
+const POOL_PENDING: Refusal = Refusal::retry_soon(
+    ErrorCode::Recovering,
+    "it has no lanes yet: they need free disk space, and a running broker for each replica",
+);
+const NEIGHBOR_OUTSIDE_POOL: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "`beside` names a topic outside this pool: leave out `pool` or `beside`",
+);
 const FACTOR_ABOVE_COPIES: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "the replication factor is above the cluster's number of copies: see `corelog cluster replicas`",
@@ -147,18 +162,45 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
     if cx.is_view_caught_up() && cx.view.topic(&create.name).is_some() {
         return Err(Refusal::new(ErrorCode::TopicExists, "a topic of this name exists"));
     }
-    let configs =
+    let mut configs =
         new_topic_configs(&create)?.with_default_retention(cx.config.log.default_retention_ms());
     check_new_values(cx, &create.name, &TopicConfigs::default(), &configs)?;
 
     let beside = create.configs.iter().find(|config| config.name == BESIDE_CONFIG);
+    let beside = beside.map(|config| neighbor(cx, subject, &config.value)).transpose()?;
+
+    let pool_of_neighbor = beside.and_then(|id| cx.view.state().topic_with_id(id)?.configs.pool());
+    if let Some(pool) = configs.pool() {
+        let about_pool = |refusal: Refusal| refusal.about(Detail::Pool(pool.as_str().into()));
+        check_pool(cx, pool).map_err(about_pool)?;
+        if beside.is_some() && pool_of_neighbor != Some(pool) {
+            return Err(about_pool(NEIGHBOR_OUTSIDE_POOL));
+        }
+    } else if let Some(pool) = pool_of_neighbor {
+        configs.set_pool(pool);
+    }
+
     Ok(Change::TopicCreate {
-        beside: beside.map(|config| neighbor(cx, subject, &config.value)).transpose()?,
+        beside,
         configs,
         partitions: create.settings.partitions,
         name: create.name.into(),
         creator: subject.principal().cloned(),
     })
+}
+
+/// Checks that a pool can take a new topic.
+fn check_pool(cx: &Cx<'_>, pool: PoolName) -> Result<(), Refusal> {
+    let state = cx.view.state();
+    // This broker may not have registered its pools yet.
+    let mut layouts = state.brokers().map(|broker| broker.layout()).chain([cx.config.layout()]);
+    if layouts.all(|layout| layout.shard_count(Some(pool)) == 0) {
+        return Err(UNKNOWN_POOL);
+    }
+    if !state.lanes().is_empty() && state.settings().version < CLUSTER_VERSION_0_5 {
+        return Err(UPGRADE_REQUIRED);
+    }
+    state.lanes_for(Some(pool)).next().map(drop).ok_or(POOL_PENDING)
 }
 
 /// The topic that the config `beside` names. A hidden topic gets the same answer as a missing one.
@@ -174,7 +216,7 @@ fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refus
 fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refusal> {
     let with_default =
         |edit: ConfigEdit| edit.with_default_retention(cx.config.log.default_retention_ms());
-    let edits: Vec<ConfigEdit> = config_edits(&alter)?.into_iter().map(with_default).collect();
+    let mut edits: Vec<ConfigEdit> = config_edits(&alter)?.into_iter().map(with_default).collect();
     if cx.is_view_caught_up()
         && let Some(topic) = cx.view.topic(&alter.name)
     {
@@ -183,6 +225,10 @@ fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refusal> {
         check_new_values(cx, &topic.name, &topic.configs, &configs)?;
     }
 
+    // No topic of an older cluster has a pool, and its brokers could not decode the key.
+    if cx.view.state().settings().version < CLUSTER_VERSION_0_5 {
+        edits.retain(|edit| edit.key() != ConfigKey::POOL);
+    }
     Ok(Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() })
 }
 

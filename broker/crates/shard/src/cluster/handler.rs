@@ -361,6 +361,9 @@ impl ControllerHandler<'_> {
         let Some((requester, change)) = next else { return Progress::Wait };
         let requester = *requester;
         let change = change.clone();
+        if let Some(progress) = self.add_lanes_before(cx, &change) {
+            return progress;
+        }
         let command = self.controller.command_of(cx.config, &change);
         let Controller { metadata, group, .. } = &*self.controller;
         let decision = match command {
@@ -384,6 +387,27 @@ impl ControllerHandler<'_> {
         self.controller.requests.queue.pop_front();
         self.answer(cx, requester, decision);
         Progress::Answered
+    }
+
+    /// Proposes the lanes for which a change should wait. `None` if the change can go on.
+    fn add_lanes_before(&mut self, cx: &mut Cx<'_>, change: &Change) -> Option<Progress> {
+        if self.lifecycle.is_stopping() {
+            return None;
+        }
+        if self.controller.is_adding_lanes() {
+            return Some(Progress::Wait);
+        }
+
+        let command = self.controller.lanes_before(cx.config, change)?;
+        match self.propose(cx, Proposer::Unattended, &command) {
+            Ok(()) => {
+                tracing::info!("adding lanes, so that new partitions reach further shards");
+                self.controller.on_lanes_proposed();
+                Some(Progress::Proposed)
+            }
+            Err(NotProposed::Later) => Some(Progress::Wait),
+            Err(NotProposed::Refused(_)) => None,
+        }
     }
 
     /// Proposes a command if the log has space for its record. A proposal cannot be withdrawn.

@@ -1,7 +1,8 @@
-//! Adds lanes while partitions are created. `corelog_controller::add_lanes` decides which.
+//! Adds lanes for pools, and while partitions are created. `corelog_controller::add_lanes` decides which.
 
 use corelog_base::limits::COMMIT_BYTES_TARGET;
-use corelog_controller::{Command, add_lanes};
+use corelog_controller::topic::is_internal_name;
+use corelog_controller::{Change, Command, Outcome, add_lanes, pools};
 
 use super::registration::own_record;
 use super::state::Controller;
@@ -13,16 +14,79 @@ pub(super) struct LaneGrowth {
     checked_version: u64,
     /// The number of lanes to which a command in flight adds more.
     growing_from: Option<usize>,
+    /// The version of the state that was last compared with the pools.
+    pools_checked_version: Option<u64>,
+}
+
+impl LaneGrowth {
+    /// A broker or disk space may be back, which changes no metadata.
+    pub fn check_pools_again(&mut self) {
+        self.pools_checked_version = None;
+    }
 }
 
 impl Controller {
+    /// Whether a command that adds ordinary lanes may be in flight.
+    pub(super) fn is_adding_lanes(&self) -> bool {
+        let count = self.metadata.state().lanes().len();
+        self.lane_growth.growing_from == Some(count)
+            && self.group.has_proposals()
+            && self.is_leading()
+    }
+
+    pub(super) fn on_lanes_proposed(&mut self) {
+        self.lane_growth.growing_from = Some(self.metadata.state().lanes().len());
+    }
+
+    /// The next command that the brokers' pools call for.
+    pub fn due_pool_command(&mut self, config: &ShardConfig) -> Option<Command> {
+        let state = self.metadata.state();
+        let is_checked = self.lane_growth.pools_checked_version == Some(state.version());
+        if is_checked || !self.is_leading() || self.group.has_proposals() {
+            return None;
+        }
+        self.lane_growth.pools_checked_version = Some(state.version());
+        pools::next_command(state, self.observed(&own_record(config)), limits(config))
+    }
+
+    /// The command that must come before this change, so that its partitions can reach further cores.
+    pub(super) fn lanes_before(&self, config: &ShardConfig, change: &Change) -> Option<Command> {
+        let state = self.metadata.state();
+        let uncharged = if let Change::Charged { change, .. } = change { change } else { change };
+        let (configs, partitions) = match uncharged {
+            Change::TopicCreate { name, partitions, configs, beside: None, .. }
+                if !is_internal_name(name) =>
+            {
+                (configs, *partitions)
+            }
+            Change::TopicAlter { name, changes, .. } => {
+                let topic = state.topic(name)?;
+                (
+                    &topic.configs,
+                    changes.partitions.filter(|count| *count > topic.settings.partitions)?,
+                )
+            }
+            _ => return None,
+        };
+        if configs.pool().is_some() || !self.is_leading() {
+            return None;
+        }
+
+        let own = own_record(config);
+        let lanes = add_lanes::for_topic(state, self.observed(&own), limits(config), partitions)?;
+        // Lanes stay for good, so a change that will be refused must add none.
+        let outcome = state.clone().apply(&change.command(state, None).ok()?);
+        matches!(outcome, Outcome::Done(_)).then_some(lanes)
+    }
+
     /// The command that adds lanes for many partitions, if it is due. It does not wait for other proposals: topics
     /// are often created in one long run.
     pub fn due_lanes(&mut self, config: &ShardConfig) -> Option<Command> {
         let state = self.metadata.state();
-        let count = state.lanes().len();
-        let is_in_flight =
-            self.group.has_proposals() && self.lane_growth.growing_from == Some(count);
+        if !self.group.has_proposals() {
+            self.lane_growth.growing_from = None;
+        }
+        let is_in_flight = self.is_adding_lanes();
         if self.lane_growth.checked_version == state.version() || !self.is_leading() || is_in_flight
         {
             return None;
@@ -30,15 +94,19 @@ impl Controller {
         self.lane_growth.checked_version = state.version();
 
         let own = own_record(config);
-        let limits = add_lanes::LaneLimits {
-            led_per_shard: config.log.lanes_per_shard_max as usize,
-            // Each log may have one commit in flight, and all of them a quarter of the memory.
-            replicas_per_shard: config.memory_bytes / 4 / COMMIT_BYTES_TARGET,
-            // The segments that I16 allows a lane besides its records.
-            bytes_per_replica: 4 * config.log.segment_bytes,
-        };
-        let command = add_lanes::for_many_partitions(state, self.observed(&own), limits)?;
-        self.lane_growth.growing_from = Some(count);
+
+        let command = add_lanes::for_many_partitions(state, self.observed(&own), limits(config))?;
+        self.on_lanes_proposed();
         Some(command)
+    }
+}
+
+fn limits(config: &ShardConfig) -> add_lanes::LaneLimits {
+    add_lanes::LaneLimits {
+        led_per_shard: config.log.lanes_per_shard_max as usize,
+        // Each log may have one commit in flight, and all of them a quarter of the memory.
+        replicas_per_shard: config.memory_bytes / 4 / COMMIT_BYTES_TARGET,
+        // The segments that I16 allows a lane besides its records.
+        bytes_per_replica: 4 * config.log.segment_bytes,
     }
 }

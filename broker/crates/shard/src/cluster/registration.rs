@@ -10,7 +10,7 @@
 //! 4 → 1: record of 4      1 → 4: records of 2 and 3         3 → 4: snapshot and log      4 → 3: ack
 //! ```
 
-use corelog_base::limits::CLUSTER_VERSION;
+use corelog_base::limits::{CLUSTER_VERSION, CLUSTER_VERSION_0_5};
 use corelog_controller::boot::boot_command;
 use corelog_controller::raft::RaftNode;
 use corelog_controller::{BrokerOptions, BrokerRecord, Change, Command, Outcome};
@@ -90,9 +90,29 @@ impl Controller {
     /// The record with which this broker registers.
     pub(super) fn record_to_register(&self, config: &ShardConfig) -> BrokerRecord {
         let mut record = own_record(config);
+        if self.metadata.state().settings().version < CLUSTER_VERSION_0_5 {
+            record = self.record_without_pools(config);
+        }
         // An empty broker may have dialed a cluster that is too old to decode options.
         if !self.metadata.state().has_minimum_version() {
             record.options = BrokerOptions::default();
+        }
+        record
+    }
+
+    /// This broker without the shards of its pools, for a cluster that cannot store pools yet.
+    /// Other brokers compute the same shards for its ordinary lanes from this record.
+    fn record_without_pools(&self, config: &ShardConfig) -> BrokerRecord {
+        let layout = config.layout();
+        let mut record = BrokerRecord { shards: layout.ordinary_shards(), ..own_record(config) };
+        record.options.pools.clear();
+
+        // The first lanes avoid the reserved disks. Later, a disk that is left out would count as lost.
+        if self.metadata.state().lanes().is_empty() {
+            record.directories = config
+                .present_directories()
+                .filter(|id| layout.pool_of_disk(id.0).is_none())
+                .collect();
         }
         record
     }
@@ -228,7 +248,7 @@ impl Controller {
             // A new cluster takes the version that its registered brokers support. This broker is not registered.
             return Some(Command::Upgrade { version: CLUSTER_VERSION });
         }
-        let own = own_record(config);
+        let own = self.record_without_pools(config);
         let is_first = |broker: &&BrokerRecord| first.iter().any(|(id, _)| *id == broker.id);
         let brokers: Vec<&BrokerRecord> = match config.is_clustered() {
             // A broker without a cluster is not registered.

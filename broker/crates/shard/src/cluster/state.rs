@@ -34,6 +34,8 @@ use crate::ShardConfig;
 
 /// Ticks after which a failed transfer of the group's leadership is tried with the next broker.
 const TRANSFER_RETRY_TICKS: u64 = 8;
+/// Ticks after which lanes for pools are tried again: half a second.
+const POOL_CHECK_TICKS: u64 = 10;
 
 /// The origin of a proposed command.
 #[derive(Debug)]
@@ -42,7 +44,7 @@ pub(crate) enum Proposer {
     Unattended,
     Requester(Requester),
     /// The supervision of lanes. It must learn if the command is not committed.
-    Supervisor(Command),
+    Supervisor(Box<Command>),
 }
 
 #[derive(Debug)]
@@ -197,6 +199,9 @@ impl Controller {
         self.group.on_tick();
         self.rejoin.iter_mut().for_each(Rejoin::on_tick);
         self.view_check.on_tick();
+        if self.ticks.is_multiple_of(POOL_CHECK_TICKS) {
+            self.lane_growth.check_pools_again();
+        }
         let (now, me) = (self.time(), self.me);
         let progress = self.group.node().and_then(RaftNode::commit_progress);
         if let (Some(supervisor), Some((committed, members))) = (&mut self.supervisor, progress) {
@@ -450,6 +455,7 @@ impl Controller {
             LaneReport::Disks(disks) => {
                 self.usage.prune(state, from);
                 self.usage.on_disks(from, disks);
+                self.lane_growth.check_pools_again();
                 self.command_after_disk_report(config, from)
             }
             report => {
@@ -468,7 +474,7 @@ impl Controller {
         let (state, own) = (self.metadata.state(), own_record(config));
         let record = if config.is_clustered() { state.broker(broker)? } else { &own };
         if let Some(command) = self.usage.relieve_full_disk(state, record) {
-            tracing::info!(?command, "moving a replica from a full disk");
+            tracing::info!(?command, "moving a replica from a full disk, or for a pool");
             return Some(command);
         }
         let operation = add_lanes::for_idle_shards(state, record)?;

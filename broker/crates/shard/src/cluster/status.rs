@@ -15,6 +15,7 @@ use corelog_protocol::message::{
     AdminAnswer, BrokerStatus, ClusterStatusReply, DiskStatus, LaneLoad, LaneStatus, ReplicaFiles,
     ReplicaStatus,
 };
+use corelog_protocol::pool::Pool;
 use corelog_replica::DiskUsage;
 
 use super::registration::own_record;
@@ -25,13 +26,19 @@ const LANE_BYTES: usize = 192;
 const REPLICA_BYTES: usize = 96;
 const BROKER_BYTES: usize = 768;
 const DISK_BYTES: usize = 40;
+/// Upper bound for a pool without its listed lanes, and for its name in a lane.
+const POOL_BYTES: usize = 96;
 
 fn lane_bytes(lane: &LaneRecord) -> usize {
-    LANE_BYTES + lane.replicas_in_all_sets().count() * REPLICA_BYTES
+    LANE_BYTES
+        + lane.pool().map_or(0, |_| POOL_BYTES)
+        + lane.replicas_in_all_sets().count() * REPLICA_BYTES
 }
 
 fn broker_bytes(brokers: &[BrokerStatus]) -> usize {
-    brokers.iter().map(|broker| BROKER_BYTES + broker.disks.len() * DISK_BYTES).sum()
+    let pool_bytes = |pool: &Pool| POOL_BYTES + size_of_val(&pool.lanes[..]);
+    let pools = brokers.iter().flat_map(|broker| &broker.pools).map(pool_bytes);
+    brokers.iter().map(|broker| BROKER_BYTES + broker.disks.len() * DISK_BYTES).chain(pools).sum()
 }
 
 /// Returns the status as a reply, unless it is too large for a frame or for the budget.
@@ -65,6 +72,7 @@ pub(crate) fn cluster_status(
         address: record.address,
         rack: record.rack.to_string(),
         shards: record.shards,
+        pools: record.options.pools.clone(),
         incarnation: record.incarnation,
         is_alive: match replication {
             _ if record.id == cx.config.broker => Some(true),
@@ -195,6 +203,7 @@ fn lane_status(lane: &LaneRecord, replication: Option<&ReplicationStatus>) -> La
         replicas: lane.replicas.iter().map(replica).collect(),
         adding: lane.adding_replicas().map(replica).collect(),
         is_erasing: lane.erasure.is_some(),
+        class: lane.class,
         before: before.map(|replica| replica.broker).collect(),
         load: rates.map(|rates| LaneLoad {
             load: rates.load(lane.replicas.len() - 1),

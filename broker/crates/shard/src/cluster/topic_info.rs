@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use corelog_controller::view::{View, lane_shard};
+use corelog_controller::view::View;
 use corelog_controller::{LaneAssignment, Topic};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, PartitionId, ShardId};
 use corelog_protocol::message::{
     BROKERS_MAX, BrokerPlace, Brokers, PartitionPlace, RACK_BYTES_MAX, REPLICA_PLACES_MAX,
     ReplicaPlace, TopicConfig, TopicInfo, TopicSettings as WireSettings,
 };
+use corelog_protocol::pool::ShardLayout;
 
 use crate::Cx;
 use crate::lanes::Lanes;
@@ -20,7 +21,7 @@ pub(crate) const TOPIC_BYTES: usize = 320;
 /// Upper bounds for a partition, a broker, and a replica in a reply, in bytes.
 const PLACE_BYTES: usize = 64;
 const BROKER_BYTES: usize = 160 + RACK_BYTES_MAX + 8;
-const REPLICA_BYTES: usize = 8;
+const REPLICA_BYTES: usize = 12;
 /// Upper bound for a config in a reply, without its value, in bytes.
 const CONFIG_BYTES: usize = 96;
 
@@ -46,11 +47,11 @@ pub(crate) fn topic_info_bytes_max(view: &View, topic: &Topic) -> usize {
         + if has_peers(view) { BROKERS_MAX * BROKER_BYTES + copies * REPLICA_BYTES } else { 0 }
 }
 
-/// Describes a topic. `shards`: number of shards of this broker. `epoch_here`: epoch of a lane led by a single broker.
+/// Describes a topic. `own`: the layout of this broker. `epoch_here`: epoch of a lane led by a single broker.
 fn topic_info(
     view: &View,
     topic: &Topic,
-    shards: u16,
+    own: ShardLayout<'_>,
     epoch_here: impl Fn(LaneId) -> Option<Epoch>,
 ) -> TopicInfo {
     let has_peers = has_peers(view);
@@ -58,7 +59,7 @@ fn topic_info(
         partition,
         lane: link.lane,
         broker: BrokerId(0),
-        shard: lane_shard(link.lane, shards),
+        shard: view.lane_shard(link.lane, own),
         epoch: epoch_here(link.lane).unwrap_or_default(),
     };
     let led = |(partition, link): (PartitionId, LaneAssignment)| {
@@ -68,7 +69,7 @@ fn topic_info(
             partition,
             lane: link.lane,
             broker: leader.map_or(BrokerId(0), |leader| leader.id),
-            shard: leader.map_or(ShardId(0), |leader| lane_shard(link.lane, leader.shards)),
+            shard: leader.map_or(ShardId(0), |leader| view.lane_shard(link.lane, leader.layout())),
             epoch: lane.map_or(Epoch(0), |lane| lane.epoch),
         }
     };
@@ -102,14 +103,15 @@ fn topic_info(
 /// Describes a topic as this shard knows it.
 pub(crate) fn describe_topic(cx: &Cx<'_>, lanes: &Lanes, topic: &Topic) -> TopicInfo {
     let epoch_here = |lane| lanes.index_of(lane).map(|index| lanes[index].log().epoch());
-    topic_info(cx.view, topic, cx.config.shards, epoch_here)
+    topic_info(cx.view, topic, cx.config.layout(), epoch_here)
 }
 
 fn brokers(view: &View) -> Brokers {
     let place = |broker: &corelog_controller::BrokerRecord| BrokerPlace {
         id: broker.id,
         address: broker.address,
-        shards: broker.shards,
+        // An older client computes the shard of a follower from this number, and so stays out of the pools.
+        shards: broker.layout().ordinary_shards(),
         incarnation: broker.incarnation,
         rack: broker.rack.to_string(),
     };
@@ -123,6 +125,7 @@ fn replica_places(view: &View, topic: &Topic) -> Vec<ReplicaPlace> {
         let place = |at: &corelog_controller::LaneReplica| ReplicaPlace {
             lane: lane.id,
             broker: at.broker,
+            shard: view.shard_on(lane.id, at.broker),
         };
         lane.replicas.iter().map(place)
     });
@@ -152,7 +155,9 @@ mod tests {
     fn described(state: &State, me: u32) -> TopicInfo {
         let view = View::new(BrokerId(me), state.clone(), 0, vec![]);
         let topic = view.topic("a").unwrap();
-        let told = topic_info(&view, topic, 2, |lane| (lane == LaneId(1)).then_some(Epoch(9)));
+        let told = topic_info(&view, topic, ShardLayout::plain(2), |lane| {
+            (lane == LaneId(1)).then_some(Epoch(9))
+        });
         assert!(topic_info_bytes_max(&view, topic) > 320);
         told
     }

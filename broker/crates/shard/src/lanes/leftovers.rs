@@ -172,9 +172,13 @@ impl Leftovers {
             .iter()
             .filter_map(|file| file.name.strip_suffix(".manifest")?.parse().ok())
             .map(LaneId);
-        for lane in lanes.filter(|lane| {
-            *lane != LaneId::METADATA && lane.shard(cx.config.shards) == cx.config.shard
-        }) {
+        // The shard of a lane is known only with its record, so every shard notes an unknown lane.
+        let may_be_own = |lane| {
+            cx.view
+                .lane(lane)
+                .is_none_or(|record| record.shard_in(cx.config.layout()) == cx.config.shard)
+        };
+        for lane in lanes.filter(|lane| *lane != LaneId::METADATA && may_be_own(*lane)) {
             self.folders.entry(LaneFolder { lane, directory }).or_default();
         }
     }

@@ -8,7 +8,6 @@ use corelog_base::io::bucket::{BucketDone, BucketResult};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::CLUSTER_VERSION_0_5;
-use corelog_controller::view::lane_shard;
 use corelog_history::cut::{CutAddress, CutMessage};
 use corelog_log::BucketAccess;
 use corelog_protocol::ids::{BrokerId, ShardId};
@@ -173,7 +172,7 @@ impl Parts {
     ) {
         let is_local = to == cx.view.me();
         let shard = match message {
-            CutMessage::Do(_) if is_local => lane_shard(address.lane, cx.config.shards),
+            CutMessage::Do(_) if is_local => cx.view.lane_shard(address.lane, cx.config.layout()),
             _ => ShardId(0),
         };
 

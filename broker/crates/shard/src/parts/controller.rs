@@ -83,6 +83,7 @@ impl Parts {
         self.supervise_lanes(cx);
         self.balance_leaders(cx);
         self.heal(cx);
+        self.follow_pools(cx);
         self.add_lanes_for_partitions(cx);
         while let Some(mut handler) = self.controller() {
             match handler.run_next_request(cx) {
@@ -212,7 +213,7 @@ impl Parts {
         let mut commands = commands.unwrap_or_default().into_iter().peekable();
         while let Some(command) = commands.peek() {
             tracing::debug!(?command, "proposing a lane command");
-            if self.propose(cx, Proposer::Supervisor(command.clone()), command).is_err() {
+            if self.propose(cx, Proposer::Supervisor(Box::new(command.clone())), command).is_err() {
                 break;
             }
             commands.next();
@@ -234,6 +235,17 @@ impl Parts {
         if self.propose(cx, Proposer::Unattended, &command).is_ok() {
             cx.counters.leaders_balanced += 1;
             tracing::info!(?command, "transferring a lane to balance load");
+        }
+    }
+
+    fn follow_pools(&mut self, cx: &mut Cx<'_>) {
+        let controller = self.controller.as_mut().filter(|_| !self.lifecycle.is_stopping());
+        let command = controller.and_then(|controller| controller.due_pool_command(cx.config));
+        // If this fails, the next report about a broker's disks makes it due again.
+        if let Some(command) = command
+            && self.propose(cx, Proposer::Unattended, &command).is_ok()
+        {
+            tracing::info!(?command, "changing the lanes for a pool");
         }
     }
 

@@ -357,6 +357,7 @@ impl Parts {
         match message {
             ShardMessage::Request { token, request } => {
                 cx.counters.requests_adopted += u64::from(!matches!(*request, Request::Admin(_)));
+                cx.counters.produces_adopted += u64::from(matches!(*request, Request::Produce(..)));
                 // A forwarded batch waits in its lane, so the flow is always `Done`.
                 self.dispatch_allowed(cx, Caller::Shard { shard: from, token }, request, Ok(()));
             }

@@ -53,6 +53,7 @@ impl Shard {
                 },
                 connections_refused: cx.counters.connections_refused,
                 repairs: cx.counters.repairs,
+                forwarded_produces: cx.counters.produces_adopted,
             },
             resources: cx.resource_uses(),
             bucket: parts.bucket_report(cx),

@@ -3,7 +3,7 @@
 //!
 //! A replica is open in one directory, either replicated or as the only copy. If the metadata changes one of the two, the
 //! log stops and the lane is opened anew. The closed lane keeps its entry in the list until the process ends, since disk
-//! orders refer to it by index. Which lanes belong to a shard follows from the number of shards, which may differ from boot
+//! orders refer to it by index. Which lanes belong to a shard follows from the shards and pools, which may differ from boot
 //! to boot.
 
 use std::sync::Arc;
@@ -88,7 +88,8 @@ impl Parts {
         self.lanes.close_votes_of_removed(cx);
         self.divide_memory(cx);
         let mut is_settled = self.report_ended_moves(cx);
-        for record in view.lanes_of(cx.config.shard, cx.config.shards) {
+        let placed: Vec<_> = view.lanes_of(cx.config.shard, cx.config.layout()).collect();
+        for record in placed {
             if self.lanes.index_of(record.id).is_none() && self.open_lane(cx, record) {
                 cx.counters.lanes_adopted += u64::from(!is_first);
             }
@@ -331,6 +332,10 @@ impl Parts {
 fn disposal_of(cx: &Cx<'_>, lanes: &Lanes, folder: LaneFolder) -> Disposal {
     // Files of a lane that the metadata does not know may be newer than the metadata, after a restore.
     let Some(record) = cx.view.lane(folder.lane) else { return Disposal::Keep };
+    // Only the lane's own shard knows whether the files are in use.
+    if record.shard_in(cx.config.layout()) != cx.config.shard {
+        return Disposal::Keep;
+    }
     let uses_it = |lane: &Lane| {
         let is_open = lane.log().config().directory == folder.directory && !lane.is_closed();
         lane.id() == folder.lane && (is_open || lane.copy_target() == Some(folder.directory))

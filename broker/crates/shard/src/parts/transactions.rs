@@ -5,7 +5,6 @@
 use corelog_api::refusal::NOT_LEADER;
 use corelog_api::transaction::{Addressee, CommitMessage, TransactionRequest};
 use corelog_api::{Caller, Refusal, Subject};
-use corelog_controller::view::lane_shard;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{group_home, producer_home, transaction_home};
 
@@ -142,7 +141,7 @@ impl Parts {
             Addressee::Lane(lane) => Some(lane),
             Addressee::Coordinator(producer) => {
                 let home = self.coordinators.home(producer_home(producer));
-                home.and_then(|home| cx.view.locate(home, cx.config.shards))
+                home.and_then(|home| cx.view.locate(home, cx.config.layout()))
                     .map(|location| location.assignment.lane)
             }
         };
@@ -150,12 +149,12 @@ impl Parts {
         let Some(leader) = cx.view.lane(lane).and_then(|record| record.leader_id()) else { return };
 
         if leader == cx.view.me() {
-            match lane_shard(lane, cx.config.shards) {
+            match cx.view.lane_shard(lane, cx.config.layout()) {
                 shard if shard == cx.config.shard => self.on_commit_message(cx, message),
                 shard => cx.send_to_shard(shard, ShardMessage::Commit(message)),
             }
         } else if let Some(broker) = cx.view.broker(leader) {
-            let shard = lane_shard(lane, broker.shards);
+            let shard = cx.view.lane_shard(lane, broker.layout());
             self.links.send_commit_message(
                 cx,
                 self.connections.sessions_mut(),

@@ -11,7 +11,7 @@ use crate::Cx;
 /// # Errors
 /// Another broker leads the partition, or no shard can serve it.
 pub(crate) fn partition_owner(cx: &Cx<'_>, partition: PartitionId) -> Result<ShardId, Refusal> {
-    match cx.view.locate(partition, cx.config.shards) {
+    match cx.view.locate(partition, cx.config.layout()) {
         Some(location) if location.broker != Some(cx.view.me()) => Err(NOT_LEADER),
         Some(location) if location.shard != cx.config.shard => Ok(location.shard),
         _ => Err(unknown_partition(cx, partition)),
@@ -23,7 +23,7 @@ pub(crate) fn partition_owner(cx: &Cx<'_>, partition: PartitionId) -> Result<Sha
 pub(crate) fn reading_shard(cx: &Cx<'_>, partition: PartitionId, any_replica: bool) -> ShardId {
     let leader = partition_owner(cx, partition).ok();
     let follower =
-        || cx.view.local_replica_shard(partition, cx.config.shards).filter(|_| any_replica);
+        || cx.view.local_replica_shard(partition, cx.config.layout()).filter(|_| any_replica);
     leader.or_else(follower).unwrap_or(cx.config.shard)
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn unknown_partition(cx: &Cx<'_>, partition: PartitionId) -> Refusal 
     if cx.view.is_incomplete() {
         return METADATA_LOST;
     }
-    match cx.view.locate(partition, cx.config.shards) {
+    match cx.view.locate(partition, cx.config.layout()) {
         Some(location) if location.broker != Some(cx.view.me()) => return NOT_LEADER,
         None if cx.view.version() > 0 => {}
         // This shard has not opened the partition's lane yet.

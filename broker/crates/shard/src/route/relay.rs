@@ -57,7 +57,7 @@ impl Relays {
         request: LeaderRequest,
     ) -> Result<(), Refusal> {
         let place = self.places.take(&cx.loan(Use::Requests, 0))?;
-        let location = cx.view.locate(request.partition(), cx.config.shards);
+        let location = cx.view.locate(request.partition(), cx.config.layout());
         let leader = location.and_then(|location| location.broker).ok_or(UNREACHABLE)?;
         self.last_token += 1;
         if !links.send_relay(cx, leader, &Relay { token: self.last_token, subject, request }) {

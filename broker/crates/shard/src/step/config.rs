@@ -15,6 +15,7 @@ pub use corelog_kafka::Settings as KafkaSettings;
 use corelog_log::LogSettings;
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
+use corelog_protocol::pool::ShardLayout;
 use corelog_protocol::scram::Verifier;
 use corelog_protocol::secret::Secret;
 
@@ -173,6 +174,10 @@ impl ShardConfig {
         }
     }
 
+    pub fn layout(&self) -> ShardLayout<'_> {
+        ShardLayout::new(self.shards, &self.options.pools)
+    }
+
     /// The data directories that this broker has now.
     pub fn present_directories(&self) -> impl Iterator<Item = DirectoryId> {
         (0..self.directories).map(DirectoryId).filter(|id| !self.missing_directories.contains(id))
@@ -214,11 +219,12 @@ impl ShardConfig {
                 limits::SHARDS_MAX
             ));
         }
+        self.layout().check()?;
         if self.directories == 0 {
             return fail("at least one data directory is needed".into());
         }
-        if !(1..=u32::from(limits::LANES_PER_SHARD_MAX)).contains(&self.log.lanes_per_shard) {
-            return fail(format!("lanes_per_shard must be 1 to {}", limits::LANES_PER_SHARD_MAX));
+        if self.log.lanes_per_shard > u32::from(limits::LANES_PER_SHARD_MAX) {
+            return fail(format!("lanes_per_shard must be 0 to {}", limits::LANES_PER_SHARD_MAX));
         }
         let (least, most) = (limits::SEGMENT_BYTES_MIN as u64, limits::SEGMENT_BYTES_MAX as u64);
         if !(least..=most).contains(&self.log.segment_bytes)

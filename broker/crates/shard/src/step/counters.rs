@@ -135,6 +135,8 @@ counters! {
     requests_forwarded,
     /// Requests that other shards forwarded to this one.
     requests_adopted,
+    /// The produce requests among those.
+    produces_adopted,
     requests_overloaded,
     /// Times that a connection was not read until its next request had room.
     memory_waits,

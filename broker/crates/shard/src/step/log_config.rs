@@ -2,9 +2,9 @@
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::limits::{
-    BLOCK_BYTES, BODY_BYTES_HARD, COMMIT_BYTES_TARGET, METADATA_BODY_BYTES_MAX,
-    METADATA_SEGMENT_BYTES, PRODUCER_BYTES, PRODUCER_IMAGE_BYTES, RESERVE_BYTES_MAX,
-    SEGMENT_BYTES_FIRST, UNCOMMITTED_BYTES,
+    BLOCK_BYTES, BODY_BYTES_HARD, COMMIT_BYTES_TARGET, LANES_PER_SHARD_DEFAULT,
+    METADATA_BODY_BYTES_MAX, METADATA_SEGMENT_BYTES, PRODUCER_BYTES, PRODUCER_IMAGE_BYTES,
+    RESERVE_BYTES_MAX, SEGMENT_BYTES_FIRST, UNCOMMITTED_BYTES,
 };
 use corelog_controller::View;
 use corelog_log::LogConfig;
@@ -24,7 +24,7 @@ pub(crate) struct LaneCounts {
 
 impl LaneCounts {
     pub fn of(shard: &ShardConfig, view: &View) -> Self {
-        let hosted = view.lanes_of(shard.shard, shard.shards).count();
+        let hosted = view.lanes_of(shard.shard, shard.layout()).count();
         Self { hosted, led: hosted / usize::from(view.state().new_topic_replicas()) }
     }
 }
@@ -54,7 +54,10 @@ pub(crate) fn log_config(
     } as u32;
     config.segment_bytes_first = config.segment_bytes.min(SEGMENT_BYTES_FIRST as u64);
     config.records_per_entry_max = RECORDS_PER_BATCH_MAX;
-    let led_lanes = (shard.log.lanes_per_shard as usize).max(counts.led).max(1);
+    let led_lanes = match shard.log.lanes_per_shard {
+        0 => counts.led.max(LANES_PER_SHARD_DEFAULT.into()),
+        configured => counts.led.max(configured as usize),
+    };
     let lanes = counts.hosted.max(led_lanes) as u64;
     config.tail_cache_bytes = match is_metadata {
         true => 0,

@@ -33,6 +33,17 @@ fn transactions_keep_their_promises_under_faults() {
 }
 
 #[test]
+fn pools_that_change_at_restarts_lose_nothing() {
+    run_seeds(Plan::with_pools, coverage::POOLS);
+}
+
+#[test]
+fn placement_that_ignores_pools_is_caught() {
+    let (_, violation) = seeds_until_caught(Bug::PlacementIgnoresPools, 1, 1, 20).expect("caught");
+    assert!(violation.to_string().contains("I32"), "{violation}");
+}
+
+#[test]
 fn deadlines_of_records_hold_under_faults() {
     let covered = [
         "records with a deadline that never left",

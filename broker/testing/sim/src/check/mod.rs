@@ -30,6 +30,7 @@ pub mod metadata;
 pub mod neighbours;
 pub mod order;
 pub mod placement;
+pub mod pools;
 pub mod queues;
 pub mod readers;
 pub mod record;

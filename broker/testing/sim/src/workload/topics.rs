@@ -2,11 +2,14 @@
 
 use corelog::engine::{AdminReply, AdminRequest, RequestId};
 use corelog::{Error, ErrorCode};
-use corelog_protocol::message::{TopicAlter, TopicChanges, TopicCreate, TopicSettings};
+use corelog_protocol::message::{
+    TopicAlter, TopicChanges, TopicConfig, TopicCreate, TopicSettings,
+};
 
 use super::{ADMIN, topic_name};
 use crate::world::Cx;
 use crate::world::plan::Plan;
+use crate::world::pools::TOPIC_POOL;
 
 #[derive(Debug, Default)]
 pub struct Topics {
@@ -15,6 +18,8 @@ pub struct Topics {
     /// Number of topics that have all their partitions.
     grown: usize,
     request: Option<RequestId>,
+    /// No broker has had the pool, so the remaining topics are ordinary ones.
+    lacks_pool: bool,
 }
 
 impl Topics {
@@ -44,10 +49,12 @@ impl Topics {
                 retention_bytes: topic.kept.bytes,
                 cleanup: topic.kept.cleanup,
             };
+            let is_pooled =
+                cx.plan().has_pools && !self.lacks_pool && self.created.is_multiple_of(2);
             AdminRequest::call(TopicCreate {
                 name: topic_name(self.created),
                 settings,
-                configs: Vec::new(),
+                configs: Vec::from_iter(is_pooled.then(|| TopicConfig::pool(TOPIC_POOL))),
                 timeout_ms: 0,
             })
         } else {
@@ -67,6 +74,8 @@ impl Topics {
         if self.request.take_if(|request| *request == id).is_none() {
             return;
         }
+        self.lacks_pool |=
+            matches!(answer, Err(error) if error.code() == Some(ErrorCode::InvalidConfig));
         // A first request whose answer was lost may have created the topic.
         let exists = matches!(answer, Err(Error::Refused(refusal)) if refusal.code == ErrorCode::TopicExists);
         if !self.are_created(cx.plan()) && (answer.is_ok() || exists) {

@@ -146,8 +146,13 @@ impl World {
             },
             FrameKind::FetchReply => {
                 let process = self.machines[broker].process.as_ref();
-                let shards = process.map_or(1, |process| process.shards.len().max(1));
-                let has = |lane: LaneId| usize::from(lane.shard(shards as u16).0) == shard;
+                let serving =
+                    process.and_then(|process| process.shards.get(shard)).map(|sim| &sim.shard);
+                let has = |lane: LaneId| {
+                    serving.is_some_and(|own| {
+                        own.view().lane_shard(lane, own.config().layout()) == own.config().shard
+                    })
+                };
                 let checked = self.checks.on_served(broker, asked_at, has, payload);
                 self.check(checked);
                 let is_empty = payload.is_empty();

@@ -337,3 +337,11 @@ pub const TRANSACTIONS: &[&str] = &[
     "requests of transactions delayed",
     "requests of transactions repeated later",
 ];
+
+/// Counters that runs with pools must reach.
+pub const POOLS: &[&str] = &[
+    "starts with pools",
+    "starts without pools",
+    "checked I32 lanes made for pools",
+    "checked I32 lanes given to pools",
+];

@@ -11,6 +11,7 @@ use corelog_base::limits::RECEIVE_BYTES;
 use corelog_controller::Placement;
 use corelog_controller::balance::BalanceConfig;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
+use corelog_protocol::pool::Pool;
 use corelog_shard::effect::Effects;
 use corelog_shard::event::Event;
 use corelog_shard::{Shard, ShardConfig};
@@ -56,6 +57,11 @@ pub struct Process {
 }
 
 impl Process {
+    /// Number of the shards that listen on shared ports.
+    pub fn ordinary_shards(&self) -> u64 {
+        self.shards[0].shard.config().layout().ordinary_shards().into()
+    }
+
     pub fn is_ready(&self) -> bool {
         !self.is_stopping && self.shards.iter().all(|shard| shard.is_ready)
     }
@@ -199,11 +205,14 @@ impl World {
         let was_off = !std::mem::replace(&mut machine.is_on, true);
         machine.lives += 1;
         let (life, count) = (machine.lives, machine.shards_next.max(1));
+        let pools = self.draw_pools();
+        let count = count + pools.iter().map(|pool| pool.shards).sum::<u16>();
         self.counts.one("broker starts");
         self.checks.access.on_start(broker);
         self.line(|| format!("broker {broker} starts its life {life} with {count} shards"));
         let seed = self.random.next_u64();
-        let shards = (0..count).map(|shard| self.make_shard(broker, shard, count, seed)).collect();
+        let shards =
+            (0..count).map(|shard| self.make_shard(broker, shard, count, &pools, seed)).collect();
         let message_arrives_at = vec![0; usize::from(count) * usize::from(count)];
         let is_full = self.machines[broker].trouble.full_until > self.now;
         self.limit_disk(broker, if is_full { 0 } else { u64::MAX });
@@ -229,7 +238,14 @@ impl World {
         }
     }
 
-    fn make_shard(&self, broker: usize, shard: u16, shards: u16, seed: u64) -> ShardSim {
+    fn make_shard(
+        &self,
+        broker: usize,
+        shard: u16,
+        shards: u16,
+        pools: &[Pool],
+        seed: u64,
+    ) -> ShardSim {
         let mut config = ShardConfig::new(
             ShardId(shard),
             shards,
@@ -239,6 +255,7 @@ impl World {
         // A write that the disk has lost looks like an old copy of its file.
         config.accepts_lost_files = self.plan.theme == Theme::Medium;
         config.directories = self.plan.directories;
+        config.options.pools = pools.to_vec();
         config.log.lanes_per_shard = self.plan.lanes_per_shard.into();
         config.log.segment_bytes = self.plan.segment_bytes;
         config.retention_every = Nanos(self.plan.retention_every);

@@ -30,6 +30,7 @@ mod network;
 mod peers;
 mod placement;
 pub mod plan;
+pub mod pools;
 mod power;
 mod restores;
 pub mod run;

@@ -416,6 +416,8 @@ pub struct Plan {
     pub is_secured: bool,
     /// Half of the producers' records have a deadline of their own.
     pub has_deadlines: bool,
+    /// Each start of a broker draws pools of reserved cores.
+    pub has_pools: bool,
     /// Transactional producers of all kinds run beside the other clients.
     pub has_transactions: bool,
     pub bucket: Option<BucketPlan>,
@@ -648,6 +650,7 @@ impl Plan {
             kafka: None,
             is_secured: false,
             has_deadlines: false,
+            has_pools: false,
             has_transactions: false,
             bucket: None,
             end,
@@ -737,6 +740,7 @@ impl Plan {
             kafka: None,
             is_secured: false,
             has_deadlines: false,
+            has_pools: false,
             has_transactions: false,
             bucket: None,
             end: QUIET_START + length,

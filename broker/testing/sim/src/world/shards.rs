@@ -113,6 +113,9 @@ impl World {
         let checked = checked.and_then(|()| commits.on_view(state, disks));
         self.check(checked);
         self.upset_first_copy(broker);
+        if self.plan.has_pools {
+            self.watch_pools(broker, shard);
+        }
         if self.plan.grows {
             self.watch_placement(broker, shard);
         }

@@ -535,7 +535,7 @@ impl World {
         let count = process.shards.len();
         let shard = match usize::from(preamble.shard.0) {
             shard if shard < count => shard,
-            _ => self.random.below(count as u64) as usize,
+            _ => self.random.below(process.ordinary_shards()) as usize,
         };
         self.accept(stream, (broker, life, shard))
     }
@@ -550,7 +550,7 @@ impl World {
         let count = process.shards.len();
         let shard = match self.plan.kafka {
             Some(NodeLayout::Shards) => usize::from(port - KAFKA_PORT),
-            _ => self.random.below(count as u64) as usize,
+            _ => self.random.below(process.ordinary_shards()) as usize,
         };
         if shard >= count {
             // The broker had more shards in an earlier life.

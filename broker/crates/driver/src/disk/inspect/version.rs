@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 
+use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::raft::{LogReplay, Payload};
 use corelog_controller::{Command, State};
 use corelog_protocol::ids::LaneId;
@@ -11,12 +12,13 @@ use corelog_protocol::ids::LaneId;
 use super::lane::{Lane, LaneFiles};
 use super::read_manifest;
 use crate::StartError;
+use crate::config::ConfigError;
 use crate::disk::directories::{self, Listed};
 use crate::disk::recover;
 
 /// Checks the locked directories of one broker. Missing or unreadable metadata passes, since the
 /// later steps report or repair it.
-pub(crate) fn check_cluster_version(paths: &[PathBuf]) -> Result<(), StartError> {
+pub(crate) fn check_cluster_version(paths: &[PathBuf], has_pools: bool) -> Result<(), StartError> {
     let listed = directories::read_all(paths)?;
     let Some(newest) = directories::newest(&listed) else { return Ok(()) };
 
@@ -25,10 +27,18 @@ pub(crate) fn check_cluster_version(paths: &[PathBuf]) -> Result<(), StartError>
             && identity.directory_index == newest.metadata_directory.0
             && let Some(state) =
                 read_metadata(&LaneFiles { directory: path, lane: LaneId::METADATA, identity })
-            && state.is_too_old()
         {
             let found = state.settings().version;
-            return Err(StartError::ClusterVersionTooOld { path: path.to_owned(), found });
+            if state.is_too_old() {
+                return Err(StartError::ClusterVersionTooOld { path: path.to_owned(), found });
+            }
+            if has_pools && !state.lanes().is_empty() && found < CLUSTER_VERSION_0_5 {
+                let sentence = format!(
+                    "`pools` needs cluster version {CLUSTER_VERSION_0_5}, and the data has {found}: \
+                     start without pools, run `corelog cluster upgrade`, and then add them."
+                );
+                return Err(ConfigError(sentence).into());
+            }
         }
     }
     Ok(())

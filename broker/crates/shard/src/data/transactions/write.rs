@@ -153,7 +153,7 @@ impl ParticipantHandler<'_> {
         let first = write.partitions().chain(home).next().ok_or(NOT_ONE_LANE)?;
         let lane = self.partitions.get(first).ok_or_else(|| unknown_partition(cx, first))?.lane();
         for partition in write.partitions().chain(home) {
-            match cx.view.locate(partition, cx.config.shards) {
+            match cx.view.locate(partition, cx.config.layout()) {
                 Some(location) if location.assignment.lane == self.lanes[lane].id() => {}
                 Some(_) => return Err(NOT_ONE_LANE),
                 None => return Err(unknown_partition(cx, partition)),

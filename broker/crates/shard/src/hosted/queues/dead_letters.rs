@@ -53,6 +53,11 @@ const LACKS_PARTITION: Refusal = Refusal::new(
     "the dead-letter topic lacks a partition in a lane of the queue, and adding one would move its keys: \
      add partitions to it, or choose a topic that is new or whose name ends in .dead",
 );
+const OUTSIDE_POOL: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "the queue's topic is in a pool, where the dead-letter topic lacks a partition: choose a topic \
+     whose name ends in .dead",
+);
 const DEFAULT_GROUP: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "this config would change the queue `default` of every topic: use `corelog queue alter`, or \
@@ -73,7 +78,7 @@ pub fn check_topic(metadata: &State, partition: PartitionId, name: &str) -> Resu
     lanes.into_iter().try_for_each(|lane| find_target(metadata, name, lane).map(drop))
 }
 
-/// Checks new configs of a share group. They hold on all topics, so a dead-letter topic must be fit for every lane.
+/// Checks new configs of a share group. They hold on all topics, so a dead-letter topic must be fit for every ordinary lane.
 pub fn check_group_configs(
     metadata: &State,
     group: &str,
@@ -88,10 +93,15 @@ pub fn check_group_configs(
             .values()
             .flat_map(|topic| &topic.assignments)
             .map(|assignment| assignment.lane)
+            .filter(|lane| !is_in_pool(metadata, *lane))
             .collect();
         lanes.into_iter().try_for_each(|lane| find_target(metadata, name, lane).map(drop))?;
     }
     Ok(())
+}
+
+fn is_in_pool(metadata: &State, lane: LaneId) -> bool {
+    metadata.lane(lane).is_some_and(|lane| lane.pool().is_some())
 }
 
 /// Returns the partition for the dead letters of a lane. `Ok(None)`: the controller has to add it.
@@ -100,7 +110,9 @@ fn find_target(metadata: &State, name: &str, lane: LaneId) -> Result<Option<Part
     match topic.partition_in(lane) {
         _ if topic.settings.cleanup.policy.compacts() => Err(COMPACTED),
         _ if !topic.accepts_dead_letters() => Err(NOT_ENABLED),
-        None if !topic.grows_for_dead_letters() => Err(LACKS_PARTITION),
+        None if !topic.grows_for_dead_letters() => {
+            Err(if is_in_pool(metadata, lane) { OUTSIDE_POOL } else { LACKS_PARTITION })
+        }
         target => Ok(target),
     }
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{FRAME_BYTES_HARD, REPLICATION_FRAME_BYTES};
-use corelog_controller::view::lane_shard;
 use corelog_log::{LaneRead, ReadId};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, ShardId};
 use corelog_replica::{Append, ExpectedRead, LaneMessage, Progress};
@@ -46,7 +45,7 @@ enum Next {
 
 /// Shard of another broker that has this lane.
 pub(super) fn peer_shard(cx: &Cx<'_>, broker: BrokerId, lane: LaneId) -> Option<ShardId> {
-    Some(lane_shard(lane, cx.view.broker(broker)?.shards))
+    cx.view.shard_on(lane, broker)
 }
 
 impl Lane {

@@ -7,7 +7,6 @@ use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::REDIAL_MS_MIN;
 use corelog_controller::NO_ADDRESS;
-use corelog_controller::view::lane_shard;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::peer::PeerIdentity;
 
@@ -38,7 +37,7 @@ impl Links {
     ///
     /// `is_gone`: brokers that were removed and whose vote is not needed any more.
     pub fn wanted(&self, cx: &Cx<'_>, is_gone: impl Fn(BrokerId) -> bool) -> WantedLinks {
-        let (shard, shards) = (cx.config.shard, cx.config.shards);
+        let shard = cx.config.shard;
         let mut wanted = WantedLinks::new();
         if shard == ShardId(0) {
             for broker in cx.view.state().brokers() {
@@ -60,10 +59,10 @@ impl Links {
                 }
             }
         }
-        for lane in cx.view.lanes_of(shard, shards) {
+        for lane in cx.view.lanes_of(shard, cx.config.layout()) {
             for replica in lane.replicas.iter().chain(lane.adding_replicas()) {
                 if let Some(broker) = cx.view.broker(replica.broker) {
-                    let place = (broker.id, lane_shard(lane.id, broker.shards));
+                    let place = (broker.id, cx.view.lane_shard(lane.id, broker.layout()));
                     want(&mut wanted, place, broker.address);
                 }
             }

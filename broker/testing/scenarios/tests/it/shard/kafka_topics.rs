@@ -15,6 +15,7 @@ use corelog_protocol::message::{
 use corelog_shard::ShardConfig;
 use corelog_sim::cluster::Cluster;
 
+use super::pools::{reserve, shards_of};
 use super::world::{Client, World};
 
 const OK: KafkaError = KafkaError::NONE;
@@ -511,4 +512,29 @@ fn error_message_names_the_config_that_is_wrong() {
         assert_eq!(answer.error_code, KafkaError::INVALID_CONFIG);
         assert!(answer.error_message.as_ref().unwrap().contains(&name), "{answer:?}");
     }
+}
+
+#[test]
+fn pool_is_set_at_the_creation_and_no_assignment_crosses_its_border() {
+    let mut world = World::with(2, |config| {
+        listen(config);
+        reserve(config);
+    });
+    let assignment = |partition_index| CreateTopicsRequestCreatableReplicaAssignment {
+        partition_index,
+        broker_ids: vec![1],
+    };
+    for (name, configs, shard) in [("t", &[("pool", "fast")][..], 1), ("other", &[], 0)] {
+        let mut topic = new_topic(name, -1, -1, configs);
+        topic.assignments = (0..4).map(assignment).collect();
+        assert_eq!(call(&mut world, &creation(vec![topic])).topics[0].error_code, OK);
+        assert_eq!(shards_of(&mut world, name), [shard]);
+    }
+
+    assert_eq!(set_configs(&mut world), ["pool=fast"]);
+    assert_eq!(alter(&mut world, &[(ConfigAction::Set, "pool", "fast")]), OK);
+    assert_eq!(
+        alter(&mut world, &[(ConfigAction::Set, "pool", "slow")]),
+        KafkaError::INVALID_CONFIG
+    );
 }

@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::LANES_PER_SHARD_GROWN_DEFAULT;
 use corelog_controller::State;
+use corelog_protocol::Durability;
 use corelog_protocol::frame::FrameKind;
+use corelog_protocol::produce::Produce;
 use corelog_sim::cluster::Cluster;
-use corelog_sim::scene::{World, topic_create};
+use corelog_sim::scene::{World, batch, produce_with, topic_create};
 
 use super::leadership_transfer::Story;
+use super::pools::{growth, shards_of};
 
 /// Creates topics of one partition, fifty at a time.
 fn create_topics(world: &mut World, count: u32) {
@@ -79,4 +82,57 @@ fn open_logs_get_smaller_shares_when_lanes_are_added() {
     let before = read_bytes(&world);
     create_topics(&mut world, 900);
     assert_eq!(read_bytes(&world), [before[0] / 2; 4]);
+}
+
+#[test]
+fn small_topics_cost_no_more_commits_on_sixteen_shards_than_on_four() {
+    let commits = |shards: u16| {
+        let mut world = World::new(shards);
+        let client = world.client(0);
+        let places: Vec<_> = (0..64)
+            .map(|number| world.create_topic(client, &format!("t{number}"), 1).places[0])
+            .collect();
+        let total =
+            |world: &World| (0..shards.into()).map(|shard| world.commits(shard)).sum::<u64>();
+        let before = total(&world);
+
+        world.is_disk_held = true;
+        for place in places {
+            let client = world.client(place.shard.0.into());
+            let head = Produce::new(place.partition, Durability::QuorumDurable);
+            world.send(client, &produce_with(head, 1, &batch("record", 1)));
+        }
+        world.release_disk();
+        total(&world) - before
+    };
+    let on_four = commits(4);
+    assert!((8..=32).contains(&on_four), "{on_four}");
+    assert_eq!(commits(16), on_four);
+}
+
+#[test]
+fn large_host_gets_further_lanes_only_for_the_partitions_that_can_use_them() {
+    let mut world = World::new(16);
+    let client = world.client(0);
+    let lanes = |world: &World| world.nodes[0].shard.view().state().lanes().len();
+    assert_eq!(lanes(&world), 8);
+
+    world.create_topic(client, "wide", 12);
+    assert_eq!((lanes(&world), shards_of(&mut world, "wide").len()), (12, 12));
+    world.call(client, 1, &growth("wide", 512));
+    assert_eq!((lanes(&world), shards_of(&mut world, "wide").len()), (16, 16));
+
+    let mut world = World::new(16);
+    create_topics(&mut world, 600);
+    assert_eq!(lanes(&world), 16);
+}
+
+#[test]
+fn wide_topic_is_led_by_every_shard_of_large_brokers() {
+    let mut cluster = Cluster::with(&[10; 3], |_| {});
+    cluster.pass(Nanos::from_secs(3));
+    assert_eq!(cluster.shard(0).view().state().lanes().len(), 24);
+
+    cluster.create_topic("wide", 60, None, Nanos::from_millis(500));
+    assert_eq!(partitions_by_shard(cluster.shard(0).view().state(), 10), [2; 30]);
 }

@@ -48,6 +48,7 @@ mod neighbours;
 mod out_of_date;
 mod peers;
 mod polling;
+mod pools;
 mod pressure;
 mod queues;
 mod quotas;

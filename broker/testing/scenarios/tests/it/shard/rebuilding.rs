@@ -3,6 +3,7 @@
 use corelog_base::io::time::Nanos;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
+use corelog_protocol::pool::ShardLayout;
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::cluster::{Cluster, number};
 
@@ -26,7 +27,8 @@ pub fn begun_with(retention_bytes: Option<u64>, scrub: u64) -> (Cluster, Vec<Par
 }
 
 fn leads(cluster: &Cluster, at: usize, partition: PartitionId) -> bool {
-    cluster.shard(at).view().locate(partition, 1).expect("it is known").broker == Some(number(at))
+    cluster.shard(at).view().locate(partition, ShardLayout::plain(1)).expect("it is known").broker
+        == Some(number(at))
 }
 
 pub fn leader(cluster: &mut Cluster, partition: PartitionId) -> usize {

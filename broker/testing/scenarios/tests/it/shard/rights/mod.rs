@@ -4,6 +4,7 @@ mod audit;
 mod every_request;
 mod in_cluster;
 mod names;
+mod pools;
 mod queue_creation;
 mod revocation;
 mod side_doors;

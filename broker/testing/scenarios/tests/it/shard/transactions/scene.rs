@@ -8,6 +8,7 @@ use corelog_protocol::message::{
     GROUPS_TOPIC, Message, TRANSACTIONS_TOPIC, TopicCreate, TopicCreateReply, TopicDescribe,
     TopicSettings,
 };
+use corelog_protocol::pool::ShardLayout;
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_shard::ShardConfig;
 use corelog_sim::cluster::{Cluster, Said, number};
@@ -85,7 +86,10 @@ impl Scene {
     fn live_leader(&self, partition: PartitionId) -> Option<usize> {
         let live = self.live_brokers();
         let views = live.iter().map(|broker| self.cluster.shard(*broker).view());
-        let leader = views.max_by_key(|view| view.version())?.locate(partition, 1)?.broker;
+        let leader = views
+            .max_by_key(|view| view.version())?
+            .locate(partition, ShardLayout::plain(1))?
+            .broker;
         live.into_iter().find(|broker| Some(number(*broker)) == leader)
     }
 

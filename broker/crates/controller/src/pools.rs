@@ -1,0 +1,49 @@
+//! Keeps the lanes in line with the pools that the brokers have registered.
+//!
+//! A pool has no record of its own: it exists while a broker has it. `corelog_protocol::pool` has
+//! the words, and the rule for shards.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_base::limits::CLUSTER_VERSION_0_5;
+use corelog_protocol::ids::LaneId;
+use corelog_protocol::pool::PoolName;
+
+use crate::add_lanes::{LaneLimits, shard_total, spread};
+use crate::{BrokerRecord, Command, Observed, State};
+
+/// The next command that gives each shard of a pool a lane to lead, or records a listed lane.
+pub fn next_command(state: &State, observed: Observed<'_>, limits: LaneLimits) -> Option<Command> {
+    if state.settings().version < CLUSTER_VERSION_0_5 || state.lanes().is_empty() {
+        return None;
+    }
+    let (all, available): (Vec<&BrokerRecord>, Vec<&BrokerRecord>) = match observed.cluster {
+        Some(_) => (state.brokers().collect(), observed.candidates(state).collect()),
+        None => (vec![observed.own], vec![observed.own]),
+    };
+    let add = |pool, wanted| spread(state, observed.usage, limits, &available, pool, wanted);
+
+    // If brokers list a lane in different pools, the last one wins, and the health reports that.
+    let mut listed: BTreeMap<LaneId, PoolName> = BTreeMap::new();
+    let mut names = BTreeSet::new();
+    for pool in all.iter().flat_map(|broker| &broker.options.pools) {
+        listed.extend(pool.lanes.iter().map(|lane| (*lane, pool.name)));
+        names.insert(pool.name);
+    }
+
+    for lane in state.lanes().iter().filter(|lane| lane.class.purpose.made_for().is_none()) {
+        let pool = listed.get(&lane.id).copied();
+        if pool == lane.pool() {
+            continue;
+        }
+        if state.lanes_for(None).any(|other| other.id != lane.id) {
+            return Some(Command::LaneGive { lane: lane.id, pool });
+        }
+        // New topics need an ordinary lane, so the last one gets a successor first.
+        if let Some(command) = add(None, 2) {
+            return Some(command);
+        }
+    }
+
+    names.into_iter().find_map(|name| add(Some(name), shard_total(&available, Some(name))))
+}

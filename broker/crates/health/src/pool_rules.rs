@@ -1,0 +1,142 @@
+//! Finds the pools that do not protect their topics as the settings promise.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::CLUSTER_VERSION_0_5;
+use corelog_controller::{BrokerRecord, LaneRecord};
+use corelog_protocol::ids::{BrokerId, LaneId};
+use corelog_protocol::pool::PoolName;
+
+use super::Condition;
+use super::holds::Symptom;
+use super::report::Membership;
+use super::round::Round;
+use super::wording::listed;
+
+/// After a restart, clients find their shards and the controller begins its moves within this time.
+const SETTLING: Nanos = Nanos::from_secs(30);
+
+pub fn apply(round: &mut Round<'_>) {
+    let facts = round.facts;
+    if facts.membership != Membership::Member {
+        return;
+    }
+
+    // Only a broker that has joined with empty disks gets here. Any other one refuses to start.
+    let is_too_old = facts.view.state().settings().version < CLUSTER_VERSION_0_5;
+    if is_too_old && !facts.own_record.options.pools.is_empty() {
+        let summary = format!(
+            "{} has pools, for which the cluster's version is too old",
+            round.broker(facts.me)
+        );
+        round.add(Condition::PoolMissing, facts.me, summary, "run `corelog cluster upgrade`");
+    }
+
+    for broker in facts.view.brokers_or_single() {
+        check_shards(round, broker);
+        check_listed_lanes(round, broker);
+        check_disks(round, broker);
+    }
+}
+
+/// Empty lanes do not count, so the finding about a removed pool ends with its last topic.
+fn check_shards(round: &mut Round<'_>, broker: &BrokerRecord) {
+    let state = round.facts.view.state();
+    let mut outside: BTreeMap<PoolName, Vec<LaneId>> = BTreeMap::new();
+    for lane in state.lanes() {
+        if let Some(pool) = lane.pool()
+            && lane.replica(broker.id).is_some()
+            && state.partition_count_of(lane.id) > 0
+            && broker.layout().pool_running(lane.id, lane.class) != Some(pool)
+        {
+            outside.entry(pool).or_default().push(lane.id);
+        }
+    }
+
+    for (pool, lanes) in outside {
+        let summary = format!(
+            "{} runs {} outside the pool {pool:?}, beside other topics",
+            round.broker(broker.id),
+            round.lanes(&lanes)
+        );
+        let advice =
+            "give that broker the pool, with the same `lanes` as the others, and restart it";
+        round.add(Condition::PoolMissing, format!("{}/{pool}", broker.id), summary, advice);
+    }
+}
+
+fn check_listed_lanes(round: &mut Round<'_>, broker: &BrokerRecord) {
+    let state = round.facts.view.state();
+    for pool in &broker.options.pools {
+        let is_available =
+            |lane: &LaneRecord| lane.class.purpose.made_for().is_none_or(|name| name == pool.name);
+        let wrong: Vec<_> =
+            pool.lanes.iter().filter(|id| !state.lane(**id).is_some_and(is_available)).collect();
+        if wrong.is_empty() {
+            continue;
+        }
+
+        let summary = format!(
+            "{} cannot give {} to the pool {:?}: the number is unknown, or belongs to another pool",
+            round.broker(broker.id),
+            listed("lane", wrong.iter()),
+            pool.name
+        );
+        let advice = "correct `lanes` in its `pools`, and restart it; `corelog topic describe` shows a topic's lanes";
+        round.add(
+            Condition::PoolMissing,
+            format!("{}/{}/lanes", broker.id, pool.name),
+            summary,
+            advice,
+        );
+    }
+}
+
+/// The controller moves such replicas by itself. So a finding means that it cannot.
+fn check_disks(round: &mut Round<'_>, broker: &BrokerRecord) {
+    let with_disk: Vec<PoolName> = broker
+        .options
+        .pools
+        .iter()
+        .filter(|pool| pool.disk.is_some())
+        .map(|pool| pool.name)
+        .collect();
+    if with_disk.is_empty() {
+        return;
+    }
+
+    let mut misplaced = Vec::new();
+    for lane in round.facts.view.state().lanes() {
+        let Some(placement) = lane.placement(broker.id) else { continue };
+        if placement.disk_move.is_some() {
+            return;
+        }
+        let wanted = lane.pool().filter(|pool| with_disk.contains(pool));
+        if broker.layout().pool_of_disk(placement.directory.0) != wanted {
+            misplaced.push(lane.id);
+        }
+    }
+
+    if !misplaced.is_empty() && round.holds.has_lasted(Symptom::WrongDisk(broker.id), SETTLING) {
+        let summary = format!(
+            "{} cannot move {} to the data directory that its pools demand",
+            round.broker(broker.id),
+            round.lanes(&misplaced)
+        );
+        let advice = "make room on that disk, or replace it if it has failed: see `corelog cluster status --all`";
+        round.add(Condition::PoolNotIsolated, format!("{}/disk", broker.id), summary, advice);
+    }
+}
+
+pub fn on_forwarded(round: &mut Round<'_>, broker: BrokerId, pool: PoolName) {
+    if round.holds.has_lasted(Symptom::ForwardedToPool(broker), SETTLING) {
+        let summary = format!(
+            "producers reach the pool {pool:?} of {} through another shard, whose load delays them",
+            round.broker(broker)
+        );
+        let advice =
+            "set `kafka.nodes = \"shards\"`, so that Kafka's clients connect to the pool's shards";
+        round.add(Condition::PoolNotIsolated, format!("{broker}/pool/{pool}"), summary, advice);
+    }
+}

@@ -1,0 +1,54 @@
+//! I32: a lane that was made for a pool has only that pool's topics, a pool's shard runs only its
+//! lanes, and no lane is open on two shards of a broker.
+
+use std::collections::BTreeSet;
+
+use corelog_controller::State;
+use corelog_protocol::ids::LaneId;
+use corelog_shard::Shard;
+
+use crate::trace::{Checked, Violation};
+
+/// The pooled topics of the workloads have no queues, whose dead letters would be exempt.
+pub fn check_partitions(state: &State) -> Checked {
+    for topic in state.topics().values() {
+        for lane in topic.assignments.iter().filter_map(|assignment| state.lane(assignment.lane)) {
+            if lane.class.purpose.made_for() != topic.configs.pool() {
+                let text = format!(
+                    "topic {} with the pool {:?} is in {lane:?}",
+                    topic.name,
+                    topic.configs.pool()
+                );
+                return Err(Violation::new("I32", text));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Compares the open logs of one process with its settings. It does not use the broker's rule for shards.
+pub fn check_open_lanes<'a>(shards: impl Iterator<Item = &'a Shard>) -> Checked {
+    let mut open: BTreeSet<LaneId> = BTreeSet::new();
+    for shard in shards {
+        let config = shard.config();
+        let pools = &config.options.pools;
+        let mut from_last = pools.iter().rev().flat_map(|pool| (0..pool.shards).map(|_| pool.name));
+        let own = from_last.nth(usize::from(config.shards - 1 - config.shard.0));
+
+        let lanes: BTreeSet<LaneId> = shard.lane_counters().map(|(lane, _)| lane).collect();
+        for lane in lanes.into_iter().filter_map(|lane| shard.view().lane(lane)) {
+            let expected = pools.iter().find(|pool| match lane.class.purpose.made_for() {
+                Some(name) => pool.name == name,
+                None => pool.lanes.contains(&lane.id),
+            });
+            if expected.map(|pool| pool.name) != own || !open.insert(lane.id) {
+                let text = format!(
+                    "shard {} of a broker with {pools:?} has opened {lane:?}",
+                    config.shard
+                );
+                return Err(Violation::new("I32", text));
+            }
+        }
+    }
+    Ok(())
+}
