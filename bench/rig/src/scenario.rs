@@ -114,6 +114,9 @@ pub struct Topics {
     /// Retention by age. `None`: unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention_seconds: Option<u32>,
+    /// The pool of reserved cores that serves the topics. The brokers or their layout must have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -249,7 +252,7 @@ impl Default for Messages {
 
 impl Default for Topics {
     fn default() -> Self {
-        Self { count: 1, partitions: 1, retention_mib: 0, retention_seconds: None }
+        Self { count: 1, partitions: 1, retention_mib: 0, retention_seconds: None, pool: None }
     }
 }
 

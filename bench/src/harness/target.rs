@@ -231,6 +231,7 @@ impl Session {
                 messages.compression == Compression::None,
                 "the driver {driver} has no `compression`"
             );
+            ensure!(scenario.topics.pool.is_none(), "the driver {driver} has no pools");
             if let Some((name, _)) = messages.client_settings().next() {
                 bail!("client setting `{name}`: the driver {driver} takes no settings");
             }

@@ -35,6 +35,9 @@ pub struct Arguments {
     /// Shards of the broker
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     shards: u16,
+    /// Reserve the last of two or more shards as a pool with this name, and create the victim's topics in it. The loads' clients stay off its core
+    #[arg(long, value_name = "NAME", conflicts_with = "kafka")]
+    pool: Option<String>,
     /// Measure this Kafka instead: one broker without topics. The command leaves its topics and groups there
     #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["broker", "shard_mib", "shards"])]
     kafka: Option<SocketAddr>,
@@ -85,10 +88,10 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let mut judge = Judge { target, bounds: Bounds::default() };
 
     // A slow baseline would hide the harm of the loads. So the disk first settles, and Kafka compiles its code.
-    Victim::open(&judge.target, "warm-up").work(length / 2);
+    Victim::open(&judge.target, "warm-up")?.work(length / 2);
 
     println!("\n== alone");
-    let mut victim = Victim::open(&judge.target, "alone");
+    let mut victim = Victim::open(&judge.target, "alone")?;
     victim.work(length);
     let alone = victim.finish();
     judge.add("alone", &alone, &alone)?;
@@ -101,7 +104,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
             println!("the load without the victim: {served}");
         }
 
-        let mut victim = Victim::open(&judge.target, &load.to_string());
+        let mut victim = Victim::open(&judge.target, &load.to_string())?;
         let served = loads.during(load, || victim.work(length))?;
         println!("the load: {served}");
         // A load that the broker never serves would prove nothing.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use corelog::bucket::{BucketAction, BucketOperate};
+use corelog_broker::config::PoolSettings;
 use corelog_rig::brokers::{Brokers, Program, all_cores, base_config};
 use corelog_rig::load::admin::Admin;
 use corelog_rig::report::megabytes;
@@ -16,8 +17,16 @@ use super::Arguments;
 const LONGEST_STEP: &str = "driver_step_longest_us";
 
 pub enum Target {
-    Corelog { brokers: Box<Brokers>, bytes_max: u64 },
+    Corelog { brokers: Box<Brokers>, bytes_max: u64, pool: Option<VictimPool> },
     Kafka { address: SocketAddr, process: Option<u32> },
+}
+
+/// The pool with the victim's topics.
+#[derive(Clone)]
+pub struct VictimPool {
+    pub name: String,
+    /// The pool's core, if the victim's clients run there too: all other cores have shards and loads.
+    pub client_core: Option<usize>,
 }
 
 impl Target {
@@ -32,6 +41,23 @@ impl Target {
         }
 
         let mut config = base_config(shards);
+        let mut pool = None;
+        if let Some(name) = &arguments.pool {
+            ensure!(
+                (2..=all_cores().len()).contains(&shards),
+                "--pool needs --shards 2 or more, and a core for each"
+            );
+            config.pools.push(PoolSettings::new(name, 1));
+            let mut client_core = None;
+            if let Some((reserved, ordinary)) = all_cores().split_last()
+                && all_cores().len() == shards
+            {
+                os::pin_to_any(ordinary)?;
+                client_core = Some(*reserved);
+            }
+            pool = Some(VictimPool { name: name.clone(), client_core });
+        }
+
         if let Some(mib) = arguments.shard_mib {
             config.memory.shard_bytes = u64::from(mib) << 20;
         }
@@ -47,7 +73,7 @@ impl Target {
             megabytes(budget),
             megabytes(idle)
         );
-        Ok(Self::Corelog { brokers, bytes_max: idle + budget + budget / 4 })
+        Ok(Self::Corelog { brokers, bytes_max: idle + budget + budget / 4, pool })
     }
 
     /// Evicts all present records to a directory. Later records are not uploaded, so that each load is measured alone.
@@ -62,6 +88,11 @@ impl Target {
         ensure!(bucket::activity(&client)?.evicted_partitions > 0, "no record has left the disk");
         client.admin().operate_bucket(BucketOperate::of(BucketAction::Detach))?;
         Ok(())
+    }
+
+    pub fn pool(&self) -> Option<&VictimPool> {
+        let Self::Corelog { pool, .. } = self else { return None };
+        pool.as_ref()
     }
 
     pub fn kafka_address(&self) -> SocketAddr {

@@ -11,8 +11,9 @@ use corelog_protocol::Durability;
 use corelog_rig::history::{Anomaly, History, ReadBatch, RecordId, Reply, Stream};
 use corelog_rig::kafka::{Connection, REQUEST_TIMEOUT};
 use corelog_rig::latency::Latencies;
+use corelog_rig::os;
 
-use super::target::Target;
+use super::target::{Target, VictimPool};
 use super::{kafka_victim, native_victim};
 
 pub const CLIENT_ID: &str = "victim";
@@ -63,6 +64,7 @@ pub struct Outcome {
 }
 
 pub struct Victim {
+    pool: Option<VictimPool>,
     kafka_address: SocketAddr,
     activities: Vec<Running>,
 }
@@ -77,8 +79,16 @@ struct Running {
 
 impl Victim {
     /// Prepares all activities that the broker can serve.
-    pub fn open(target: &Target, phase: &str) -> Self {
-        let mut victim = Self { kafka_address: target.kafka_address(), activities: Vec::new() };
+    pub fn open(target: &Target, phase: &str) -> Result<Self> {
+        on_victim_core(target.pool(), || Self::open_here(target, phase))
+    }
+
+    fn open_here(target: &Target, phase: &str) -> Self {
+        let mut victim = Self {
+            pool: target.pool().cloned(),
+            kafka_address: target.kafka_address(),
+            activities: Vec::new(),
+        };
         if let Some(address) = target.native_address() {
             for activity in &native_victim::ACTIVITIES {
                 victim.add(activity, address, phase);
@@ -96,11 +106,9 @@ impl Victim {
         let operation =
             Connection::open(self.kafka_address, CLIENT_ID).and_then(|mut connection| {
                 // Corelog flushes before it acknowledges. This config asks the same of Kafka.
-                connection.create_topics(
-                    std::slice::from_ref(&topic),
-                    1,
-                    &[("flush.messages", "1")],
-                )?;
+                let mut configs = vec![("flush.messages", "1")];
+                configs.extend(self.pool.as_ref().map(|pool| ("pool", pool.name.as_str())));
+                connection.create_topics(std::slice::from_ref(&topic), 1, &configs)?;
                 open(address, topic.clone())
             });
 
@@ -118,7 +126,14 @@ impl Victim {
             for (index, running) in (0..).zip(&mut self.activities) {
                 // The activities begin at different times, so that they do not always wait for each other.
                 let first_due = begin + running.kind.period() * index / count;
-                scope.spawn(move || running.work(first_due, begin + length));
+                let pool = self.pool.as_ref();
+                scope.spawn(move || {
+                    if let Err(error) =
+                        on_victim_core(pool, || running.work(first_due, begin + length))
+                    {
+                        running.operation = Err(error);
+                    }
+                });
             }
         });
     }
@@ -166,6 +181,16 @@ impl Running {
             Err(error) => self.operation = Err(error),
         }
     }
+}
+
+/// Runs `work` on the core of the victim's clients, if they have one. Threads that it starts stay there.
+fn on_victim_core<T>(pool: Option<&VictimPool>, work: impl FnOnce() -> T) -> Result<T> {
+    let Some(core) = pool.and_then(|pool| pool.client_core) else { return Ok(work()) };
+    let before = corelog_tuning::allowed_cores();
+    os::pin_to_any(&[core])?;
+    let result = work();
+    os::pin_to_any(&before)?;
+    Ok(result)
 }
 
 /// Calls `receive` until it returns this number. Returns how many other records came.

@@ -10,7 +10,7 @@ use corelog::group::{GroupConfig, GroupConsumer};
 use corelog::queue::{Ack, QueueConfig, QueueStart, QueueWorker};
 use corelog::{
     Admin, BrokerId, CallbackProducer, Client, Consumer, ConsumerConfig, Leader, Offset,
-    PartitionPlace, Position, Profile, Record as Sending, TopicSettings,
+    PartitionPlace, Position, Profile, Record as Sending, TopicConfig, TopicSettings,
 };
 
 use super::{
@@ -189,8 +189,10 @@ impl Driver for Corelog {
             cleanup: Default::default(),
         };
         let names: Vec<String> = (0..plan.count).map(|topic| plan.name(topic)).collect();
+        let pool = plan.pool.as_deref().map(TopicConfig::pool);
         for name in &names {
-            let result = self.client.admin().create_topic_with(name, settings);
+            let result =
+                self.client.admin().create_topic_with_configs(name, settings, pool.as_slice());
             if !result.as_ref().is_err_and(corelog::Error::is_definite) {
                 self.created.push(name.clone());
             }
@@ -450,6 +452,7 @@ mod tests {
 
         let plan = TopicPlan {
             prefix: "bench".into(),
+            pool: None,
             count: 3,
             partitions: 1,
             retention_bytes: None,

@@ -82,6 +82,8 @@ pub struct TopicPlan {
     /// Retention of each partition.
     pub retention_bytes: Option<u64>,
     pub retention_ms: Option<u64>,
+    /// The pool of reserved cores that serves the topics.
+    pub pool: Option<String>,
 }
 
 impl TopicPlan {

@@ -282,6 +282,7 @@ fn topic_plan(scenario: &Scenario, content: &Content) -> TopicPlan {
         prefix: topic_prefix(content.seed),
         count: topics.count,
         partitions: topics.partitions,
+        pool: topics.pool.clone(),
         retention_bytes: (topics.retention_mib > 0).then_some(topics.retention_mib << 20),
         retention_ms: topics.retention_seconds.map(|seconds| u64::from(seconds) * 1_000),
     }

@@ -98,6 +98,7 @@ impl Kafka {
         let mut configs = Vec::new();
         configs.extend(retention_ms.as_deref().map(|ms| ("retention.ms", ms)));
         configs.extend(retention_bytes.as_deref().map(|bytes| ("retention.bytes", bytes)));
+        configs.extend(plan.pool.as_deref().map(|pool| ("pool", pool)));
         if self.messages.level.is_durable() {
             configs.push(("flush.messages", "1"));
         }

@@ -52,6 +52,9 @@ pub struct LoadOptions {
     /// Partitions of each topic (default: 1)
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
+    /// Create the topics in this pool of reserved cores, which the brokers or their layout must have
+    #[arg(long, value_name = "NAME")]
+    pool: Option<String>,
     /// Producers, which share up to 4 clients (default: 1)
     #[arg(long, value_name = "N")]
     producers: Option<u32>,
@@ -163,6 +166,7 @@ impl LoadOptions {
 
         replace(&mut topics.count, self.topics);
         replace(&mut topics.partitions, self.partitions);
+        replace(&mut topics.pool, self.pool.clone().map(Some));
         // The consumer that verifies is always there.
         replace(&mut readers.fan_out, self.consumers.map(|consumers| consumers - 1));
         replace(
