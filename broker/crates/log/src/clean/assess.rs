@@ -32,6 +32,16 @@ impl Cleaner {
             || cx.committed_end < Some(sealed.end_lsn)
             || cx.writer.is_in_flight(sealed.file)
             || sealed.replay_end > self.needed_from.0
+            || self.waits_for_cut(cx, sealed)
+    }
+
+    /// Whether a restore point needs the segment unchanged. Space and repairs must not wait for the
+    /// bucket (I29), so they go first, and the point is abandoned.
+    pub(super) fn waits_for_cut(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
+        let is_urgent = self.is_space_low
+            || cx.segments.preparer.is_full()
+            || cx.damage.needs_rewrite().is_some();
+        !is_urgent && cx.cut_segments.contains(&sealed.nonce)
     }
 
     pub(super) fn may_drop_oldest(&self, cx: &CleanContext<'_, '_>) -> bool {

@@ -283,11 +283,18 @@ impl Cleaner {
             return rewrite.stage() == Stage::Discarded;
         }
 
+        // The rewrite may have begun before the cut of a restore point.
+        let sequences = rewrite.sequences().clone();
+        let mut old = cx.segments.sealed().range(cx.segments.indexes_of(&sequences));
+        if old.clone().any(|sealed| self.waits_for_cut(cx, sealed)) {
+            cx.reads.hold_back(cx.common, None);
+            return false;
+        }
+
         // The old segments stay while they are in use. New reads are held back, or they could delay
         // the swap for ever.
-        let mut old = cx.segments.sealed().range(cx.segments.indexes_of(rewrite.sequences()));
         let is_in_use = old.any(|sealed| cx.is_in_use(sealed));
-        cx.reads.hold_back(cx.common, is_in_use.then(|| rewrite.sequences().clone()));
+        cx.reads.hold_back(cx.common, is_in_use.then_some(sequences));
         !is_in_use
     }
 

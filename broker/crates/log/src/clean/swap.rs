@@ -29,6 +29,8 @@ pub struct CleanContext<'a, 'i> {
     pub damage: &'a mut Damage,
     pub compactor: &'a mut Compactor,
     pub retention: &'a Retainer,
+    /// The nonces of the segments that a restore point has still to upload.
+    pub cut_segments: &'a [u64],
     /// Entries below this LSN are committed. `None` while recovered log starts may still be truncated.
     pub committed_end: Option<Lsn>,
     /// See [`crate::Log::cleanable_end`].

@@ -91,6 +91,7 @@ impl Log {
             damage: &mut self.damage,
             compactor: &mut self.compactor,
             retention: &self.retention,
+            cut_segments: self.uploader.point().unread_segments(),
         };
         (&mut self.cleaner, cx)
     }

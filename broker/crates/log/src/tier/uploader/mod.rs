@@ -122,6 +122,10 @@ impl Uploader {
         if let Stage::Scanning(scan, _) = &self.stage { scan.read() } else { None }
     }
 
+    pub fn point(&self) -> &RestorePoint {
+        &self.point
+    }
+
     pub fn point_mut(&mut self) -> &mut RestorePoint {
         &mut self.point
     }

@@ -100,6 +100,11 @@ impl RestorePoint {
         }
     }
 
+    /// The nonces of the segments that the upload of the cut has still to read.
+    pub fn unread_segments(&self) -> &[u64] {
+        self.cut().map_or(&[], |cut| &cut.segments)
+    }
+
     /// Whether a cut is taken, and not stored yet.
     pub fn has_cut(&self) -> bool {
         self.cut().is_some()
@@ -143,13 +148,13 @@ impl RestorePoint {
     /// An upload has read all its entries. Abandons the point if the cleaner may have removed some
     /// of them first.
     pub fn on_scanned(&mut self, segments: &Segments) {
-        let Step::Storing(cut) = &self.step else { return };
+        let Step::Storing(cut) = &mut self.step else { return };
         // A rewritten segment has another nonce.
         let is_unchanged = |nonce: &u64| {
             segments.active().is_some_and(|active| active.nonce == *nonce)
                 || segments.sealed().iter().rev().any(|sealed| sealed.nonce == *nonce)
         };
-        if !cut.segments.iter().all(is_unchanged) {
+        if !std::mem::take(&mut cut.segments).iter().all(is_unchanged) {
             self.abandon();
         }
     }
