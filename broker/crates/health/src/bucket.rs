@@ -13,7 +13,7 @@ pub struct BucketReport {
     /// The lanes that the sender leads.
     pub lanes: Vec<LaneUse>,
     pub requests: RequestCounts,
-    /// One of the lanes whose uploads fail, with the cause.
+    /// One of the lanes whose uploads fail, with the cause. The metadata lane stands for the whole broker.
     pub upload_failure: Option<(LaneId, Box<str>)>,
     pub read_failure: Option<FailedRead>,
     /// Only from the controller leader.

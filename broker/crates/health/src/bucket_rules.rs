@@ -3,6 +3,7 @@
 use bytesize::ByteSize;
 use corelog_base::io::time::Nanos;
 use corelog_controller::bucket::{BucketCondition, BucketRecord, BucketRole};
+use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::BucketActivity;
 
 use super::Condition;
@@ -139,8 +140,14 @@ fn check_uploads(round: &mut Round<'_>, activity: &mut BucketActivity) {
         let failure = report.bucket.as_ref().and_then(|bucket| bucket.upload_failure.as_ref());
         let Some((lane, cause)) = failure else { continue };
 
-        activity.upload_failure =
-            format!("{} cannot upload lane {lane}: {cause}", round.broker(broker));
+        let name = round.broker(broker);
+        activity.upload_failure = if *lane == LaneId::METADATA {
+            format!(
+                "{name} cannot use the bucket, and leaves its leaderships to brokers that can: {cause}"
+            )
+        } else {
+            format!("{name} cannot upload lane {lane}: {cause}")
+        };
         if round.holds.has_lasted(Symptom::UploadsFail(broker), UPLOAD_FAILURE_TIME) {
             let outlook = activity.seconds_until_full.map_or(String::new(), |seconds| {
                 format!(", and a disk is full in about {}", duration(seconds))

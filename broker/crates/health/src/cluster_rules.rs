@@ -449,7 +449,8 @@ fn check_clocks(round: &mut Round<'_>) {
             let direction = if ahead_ms > median { "ahead of" } else { "behind" };
             let (broker, time) = (round.broker(id), duration(off_ms.saturating_add(500) / 1_000));
             let summary = format!("the clock of {broker} is {time} {direction} the other brokers");
-            let advice = "check the time synchronization (NTP): append times, retention and delays depend on it";
+            let advice = "check the time synchronization (NTP): append times, retention and delays depend on it; \
+                beyond 10 s the broker gives its leaderships away, and a clock that is ahead expires no records";
             round.add(Condition::ClockOff, id, summary, advice);
         }
     }

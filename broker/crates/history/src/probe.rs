@@ -6,7 +6,7 @@ use bytes::Bytes;
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
 use corelog_protocol::ids::{BrokerId, ClusterId};
 
-use crate::Bucket;
+use crate::{Bucket, claim};
 
 /// The markers of one attempt to attach a bucket.
 #[derive(Clone, Debug)]
@@ -63,6 +63,27 @@ impl Probe {
         let markers = self.bucket.list(&self.folder).await?;
         let names = markers.iter().map(|marker| format!("{}/{}", self.folder, marker.name).into());
         self.bucket.delete(names.collect()).await
+    }
+}
+
+/// Checks that this broker can still read the claimed bucket, and write to it if its cluster is the owner.
+///
+/// # Errors
+/// The first order that has failed.
+pub async fn check_access(
+    bucket: Bucket,
+    generation: u64,
+    is_owner: bool,
+) -> Result<(), BucketError> {
+    claim::read(&bucket, generation).await?;
+    if !is_owner {
+        return Ok(());
+    }
+
+    // A store checks the right to write before the condition. So one object serves all checks.
+    match bucket.create("probes/access", Bytes::from_static(b"access")).await {
+        Err(error) if error.kind != BucketErrorKind::Exists => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -111,6 +111,8 @@ pub struct Replica {
     is_draining: bool,
     /// The replica is about to pause for a move to another disk, so it offers to transfer its leadership too.
     is_switching_disk: bool,
+    /// Brokers with a wrong clock, or without access to the bucket. They lead only if no other one can.
+    unfit: Vec<BrokerId>,
     /// Number of the leadership transfer that was last reported as ready.
     transfer_reported: Option<u64>,
 }
@@ -132,6 +134,7 @@ impl Replica {
             declined_epoch: Epoch(0),
             is_draining: false,
             is_switching_disk: false,
+            unfit: Vec::new(),
             transfer_reported: None,
         }
     }

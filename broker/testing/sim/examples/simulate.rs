@@ -118,6 +118,9 @@ struct Options {
     /// the bugs of access control.
     #[arg(long)]
     secure: bool,
+    /// One broker's clock is wrong by hours to a year, with and without restarts. No record may expire early.
+    #[arg(long, conflicts_with = "month")]
+    wrong_clocks: bool,
     /// Gives half of the records a deadline of their own. With --planted: plants the bug that sends expired records.
     #[arg(long)]
     deadlines: bool,
@@ -165,6 +168,7 @@ impl Options {
         let plan = if self.bucket { plan.with_bucket() } else { plan };
         let plan = if self.deadlines { plan.with_deadlines() } else { plan };
         let plan = if self.pools { plan.with_pools() } else { plan };
+        let plan = if self.wrong_clocks { plan.with_wrong_clocks() } else { plan };
         let plan = if self.secure { plan.with_security() } else { plan };
         if self.kafka { plan.with_kafka() } else { plan }
     }
@@ -197,7 +201,10 @@ impl Options {
                 let transactions =
                     if self.transactions && !self.decay { coverage::TRANSACTIONS } else { &[] };
                 let bucket = if self.bucket { coverage::BUCKET } else { &[] };
-                [&minimum, groups, queues, kafka, security, transactions, bucket].concat()
+                let mut all =
+                    [&minimum, groups, queues, kafka, security, transactions, bucket].concat();
+                all.retain(|name| !self.wrong_clocks || *name != "fault wall clock jump");
+                all
             }
         }
     }
@@ -431,6 +438,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
             if options.bucket { " --bucket" } else { "" },
             if options.groups { " --groups" } else { "" },
             if options.queues { " --queues" } else { "" },
+            if options.wrong_clocks { " --wrong-clocks" } else { "" },
             if options.kafka { " --kafka" } else { "" },
             if options.secure { " --secure" } else { "" },
             if options.deadlines { " --deadlines" } else { "" },

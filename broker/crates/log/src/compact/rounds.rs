@@ -70,6 +70,8 @@ impl RoundPlanner<'_> {
             // The next round depends on the findings of this one.
             Some(progress) if progress.scanned_round() < point.round => {}
             Some(progress) => match progress.policy() {
+                // The least lag and the grace period of tombstones rely on the clock.
+                Thinning::ByKey(_) if !self.config.is_clock_confirmed => {}
                 Thinning::ByKey(policy) => {
                     self.plan_by_key(&mut point, partition, progress, policy)
                 }

@@ -39,8 +39,9 @@ impl BucketExpiry {
         self.due_at = now.monotonic + access.upkeep_every;
 
         // After a jump of the clock, ages are right only once the jump is recorded. So the lane's
-        // time counts.
-        let time = tail.read_clock(now);
+        // time counts, unless it is ahead of the clock that the other brokers confirm.
+        let time = tail.read_clock(now).min(now.wall.0);
+        let is_clock_confirmed = config.is_clock_confirmed;
         let partitions: Vec<Expiring> = partitions.list.iter().filter_map(expiring).collect();
         if partitions.is_empty() {
             return;
@@ -50,8 +51,9 @@ impl BucketExpiry {
         let steps = tail.upkeep.clock_steps.clone();
         self.search = Some(Job::new(async move {
             let is_older = |lsns, append_time, age_ms| {
-                corrected_time_max(&steps, lsns, append_time, time)
-                    < time.saturating_sub_unsigned(age_ms)
+                is_clock_confirmed
+                    && corrected_time_max(&steps, lsns, append_time, time)
+                        < time.saturating_sub_unsigned(age_ms)
             };
             let starts = find_log_starts(&index, &partitions, &is_older).await?;
             Ok(partitions.iter().map(|expiring| expiring.partition).zip(starts).collect())

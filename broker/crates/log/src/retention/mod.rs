@@ -128,7 +128,7 @@ impl Retainer {
             if let Some(bytes) = retention.bytes {
                 self.expire_by_size(segments, partition, bytes);
             }
-            if let Some(age_ms) = retention.age_ms {
+            if let Some(age_ms) = retention.age_ms.filter(|_| common.config.is_clock_confirmed) {
                 let sequence = self.expire_by_age(segments, &footer, partition, age_ms, time);
                 needed = needed.min(sequence.unwrap_or(needed));
             }

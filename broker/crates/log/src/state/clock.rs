@@ -41,13 +41,13 @@ impl LaneClock {
 
     /// Returns the lane's time. It differs from the wall time exactly if a jump has to be recorded. `last`: append time
     /// of the last entry, 0 if there is none.
-    pub fn read(&mut self, now: Now, last: i64) -> i64 {
+    pub fn read(&mut self, now: Now, last: i64, steps: &[ClockStep]) -> i64 {
         let wall = now.wall.0;
         let monotonic = monotonic_ms(now);
         // The monotonic clock says which time to expect. After a start, only the last entry can.
         let expected = match self.offset_ms {
             Some(offset) => monotonic.saturating_add(offset),
-            None if last == 0 || (0..DOWNTIME_MS_MAX).contains(&wall.saturating_sub(last)) => wall,
+            None if last == 0 || is_downtime(wall.saturating_sub(last), steps) => wall,
             None => last,
         };
 
@@ -56,6 +56,15 @@ impl LaneClock {
         self.offset_ms = Some(time.saturating_sub(monotonic));
         time
     }
+}
+
+/// Whether so many ms since the last entry count as time that has passed, and not as a jump.
+fn is_downtime(pause_ms: i64, steps: &[ClockStep]) -> bool {
+    // The last leader's clock may have been behind. The return to the right time must not age its records.
+    let may_undo_jump = steps.last().is_some_and(|step| {
+        step.jump_ms < 0 && pause_ms.saturating_add(step.jump_ms) >= -DRIFT_MS_MAX.cast_signed()
+    });
+    (0..DOWNTIME_MS_MAX).contains(&pause_ms) && !may_undo_jump
 }
 
 fn monotonic_ms(now: Now) -> i64 {

@@ -51,7 +51,7 @@ impl Tail {
 
     /// Returns the lane's time, in ms since the Unix epoch. See [`LaneClock::read`].
     pub fn read_clock(&mut self, now: Now) -> i64 {
-        self.clock.read(now, self.append_time)
+        self.clock.read(now, self.append_time, &self.upkeep.clock_steps)
     }
 
     /// The state of the lane in front of its next entry.

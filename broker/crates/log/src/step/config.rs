@@ -94,6 +94,8 @@ pub struct LogConfig {
     pub accepts_lost_files: bool,
     /// The log has run here before. Without a manifest and without segments it has lost both, and is not new.
     pub must_exist: bool,
+    /// False while the wall clock may be ahead of the other brokers'. No record then goes for its age.
+    pub is_clock_confirmed: bool,
     /// `None` if the cluster has no bucket.
     pub bucket: Option<BucketAccess>,
     /// Owner in the numbers of this log's disk orders ([`crate::OpIds`]). Unique among the logs of
@@ -167,6 +169,7 @@ impl LogConfig {
             replicated: false,
             accepts_lost_files: false,
             must_exist: false,
+            is_clock_confirmed: true,
             bucket: None,
             owner,
             segment_bytes: settings.segment_bytes,

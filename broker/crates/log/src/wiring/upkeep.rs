@@ -59,6 +59,11 @@ impl Log {
             appended_at.map(|now| LaneClock::at(Now { wall, ..now })).unwrap_or_default();
     }
 
+    /// See [`crate::LogConfig::is_clock_confirmed`].
+    pub fn set_clock_confirmed(&mut self, is_confirmed: bool) {
+        self.common.config.is_clock_confirmed = is_confirmed;
+    }
+
     /// Pauses or resumes rewrites and compaction on this replica. Log starts still move.
     pub fn pause_cleaning(&mut self, is_paused: bool) {
         self.cleaner.set_paused(is_paused);

@@ -1,7 +1,7 @@
 //! Leadership transfer and replica reassignment, from the leader's side.
 //!
 //! For a transfer the leader stops taking batches, waits until the target has flushed its whole log, and reports that
-//! to the controller, which enters the next epoch. A leader also proposes transfers itself: if its broker is draining,
+//! to the controller, which enters the next epoch. A leader also proposes transfers itself: if its broker is draining or unfit,
 //! if its disk is full, or if the preferred leader has caught up.
 //!
 //! A reassignment is a transfer from the leader to itself, with other replicas from the next epoch on. The new ones are
@@ -56,6 +56,11 @@ impl Replica {
     /// Sets whether this replica waits to pause for a move to another disk. If so, it offers its leadership to followers.
     pub fn set_switching_disk(&mut self, is_switching_disk: bool) {
         self.is_switching_disk = is_switching_disk;
+    }
+
+    /// Sets the brokers that should leave the leadership to others. This one may be among them.
+    pub fn set_unfit(&mut self, brokers: &[BrokerId]) {
+        brokers.clone_into(&mut self.unfit);
     }
 
     /// On a tick: sets the learners of a reassignment, pauses appends for it, and repeats the report that a transfer is
@@ -133,6 +138,7 @@ impl Replica {
         let epoch = leader.epoch;
         let is_draining = self.is_draining;
         let must_not_lead = is_draining || self.is_switching_disk || leader.is_disk_full;
+        let is_fit = |id: &BrokerId| !self.unfit.contains(id);
         // Giving up the leadership is more urgent than a reassignment that is waiting for its learners.
         let is_urgent = must_not_lead && self.is_awaiting_learners();
         if !leader.is_serving() || self.transfer_in(epoch).is_some() && !is_urgent {
@@ -149,11 +155,13 @@ impl Replica {
             // draining.
             candidates.retain(|id| is_follower(id, |follower| follower.caught_up_since.is_some()));
             candidates.retain(|id| is_draining || has_room(id));
-            candidates.sort_by_key(|id| !has_room(id));
+            candidates.sort_by_key(|id| (!has_room(id), !is_fit(id)));
+        } else if !is_fit(&self.me) {
+            candidates.retain(|id| leader.is_ready_to_lead(*id) && has_room(id) && is_fit(id));
         } else {
             // The first member is the preferred leader.
             candidates.truncate(1);
-            candidates.retain(|id| leader.is_ready_to_lead(*id) && has_room(id));
+            candidates.retain(|id| leader.is_ready_to_lead(*id) && has_room(id) && is_fit(id));
         }
 
         if !candidates.is_empty() {

@@ -8,6 +8,7 @@
 //! brokers join. `first_start` decides between a new cluster and an existing one.
 //! `rejoin` brings back a broker that has lost its metadata. `rollout` waits until all brokers have a
 //! change of users or rules. `healing` runs the healer. [`bucket`] takes restore points.
+//! [`standings`] compares the clock and the access to the bucket with those of the other brokers.
 //! [`handler`] connects it to clients and to the log of lane 0, which stores the records of the Raft
 //! group, and `peers` to other brokers. `steps` has what the controller does at a start, a tick and an end.
 //! `parts/controller.rs` calls them, and passes new views to the shards. What the cluster needs is decided in
@@ -28,6 +29,7 @@ mod registration;
 mod rejoin;
 mod requests;
 mod rollout;
+pub mod standings;
 mod state;
 mod status;
 mod steps;

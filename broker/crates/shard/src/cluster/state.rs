@@ -545,7 +545,7 @@ impl Controller {
     }
 
     /// The broker that should lead the group next. `is_urgent`: this broker cannot lead any longer.
-    pub(super) fn successor(&self, is_urgent: bool) -> Option<ReplicaId> {
+    pub(super) fn successor(&self, is_urgent: bool, unfit: &[BrokerId]) -> Option<ReplicaId> {
         let (node, supervisor) = (self.group.node()?, self.supervisor.as_ref()?);
         let (now, state) = (self.time(), self.metadata.state());
         // Candidates are reachable voters with every committed entry. A voter with a stalled disk lacks some; it must
@@ -557,11 +557,11 @@ impl Controller {
         };
         let mut others: Vec<BrokerId> =
             state.brokers().map(|broker| broker.id).filter(could_lead).collect();
-        let is_draining = |id: &BrokerId| state.is_draining(*id);
-        // A draining broker is a candidate only if no other one can take the leadership, and this one has to give it
+        let is_avoided = |id: &BrokerId| state.is_draining(*id) || unfit.contains(id);
+        // Such a broker is a candidate only if no other one can take the leadership, and this one has to give it
         // up.
-        if !is_urgent || !others.iter().all(is_draining) {
-            others.retain(|id| !is_draining(id));
+        if !is_urgent || !others.iter().all(is_avoided) {
+            others.retain(|id| !is_avoided(id));
         }
         let attempt = self.ticks / TRANSFER_RETRY_TICKS;
         others.get(attempt as usize % others.len().max(1)).copied().map(member_id)

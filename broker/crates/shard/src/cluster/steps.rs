@@ -103,12 +103,17 @@ impl ControllerHandler<'_> {
         let directory = self.lanes[LANE].log().config().directory;
         let is_stalled =
             self.lanes.is_directory_stalled(directory) || controller.group.is_disk_stalled();
-        let is_done_here = self.lifecycle.must_not_lead(cx) && !leads_lanes(cx);
+        // The leader of the group takes the restore points, which need the bucket and the time.
+        let is_unfit = cx.fitness.unfit.contains(&cx.config.broker);
+        let is_done_here = is_unfit || self.lifecycle.must_not_lead(cx) && !leads_lanes(cx);
         if !is_stalled && (!is_done_here || controller.group.has_proposals()) {
             return false;
         }
         let must_leave = self.lifecycle.is_transferring() || cx.view.is_self_removed();
-        let Some(successor) = controller.successor(is_stalled || must_leave) else { return false };
+        let Some(successor) = controller.successor(is_stalled || must_leave, &cx.fitness.unfit)
+        else {
+            return false;
+        };
         if let Some(node) = controller.group.node_mut() {
             // Fails if this broker does not lead any more.
             _ = node.transfer_leader(successor);

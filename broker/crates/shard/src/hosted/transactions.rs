@@ -386,7 +386,8 @@ impl CoordinatorsHandler<'_> {
         out: &mut Vec<CommitMessage>,
     ) {
         self.follow_leadership(cx, partition);
-        let is_wall_trusted = self.coordinators.wall.is_trusted(cx.now);
+        let is_wall_trusted =
+            self.coordinators.wall.is_trusted(cx.now) && cx.fitness.is_clock_confirmed;
         let Some(home) = self.coordinators.homes.get_mut(&partition) else { return };
         home.continue_load(cx, self.lanes);
 

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use corelog_base::io::bucket::{BucketDone, BucketResult};
+use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketResult};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::CLUSTER_VERSION_0_5;
@@ -65,6 +65,9 @@ fn pack_bytes(cx: &Cx<'_>) -> usize {
 
 impl Parts {
     pub(super) fn on_bucket_result(&mut self, cx: &mut Cx<'_>, op: OpId, result: BucketResult) {
+        if result.as_ref().is_err_and(|error| error.kind != BucketErrorKind::Exists) {
+            self.on_bucket_failed(cx);
+        }
         if read_bytes(&result) > PROMPT_READ_BYTES_MAX {
             return self.bucket_reads.0.push_back((op, result));
         }

@@ -159,7 +159,7 @@ impl Parts {
                         Ok((address, message)) => self.on_cut_message(cx, address, message),
                         Err(_) => cx.counters.peer_frames_dropped += 1,
                     },
-                    PeerMessage::Health => self.health.on_peer_report(cx, broker, &control),
+                    PeerMessage::Health => self.on_peer_health(cx, broker, &control),
                     PeerMessage::Controller(kind) => {
                         let received = self
                             .controller()
@@ -193,6 +193,7 @@ impl Parts {
     /// A link is established. Messages sent over the previous one may be lost.
     fn on_peer_up(&mut self, cx: &mut Cx<'_>, (broker, shard): PeerShard) {
         cx.counters.peer_links_made += 1;
+        self.standings.on_link_up();
         self.on_lanes_peer_up(cx, broker, shard);
         if shard == ShardId(0)
             && let Some(mut controller) = self.controller()

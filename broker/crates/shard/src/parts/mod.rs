@@ -16,7 +16,7 @@
 //! | `replication`, `damage` | inputs and orders of the lanes' replicas |
 //! | `transactions` | requests and messages of transactions |
 //! | `bucket` | orders to the bucket, and the messages of restore points |
-//! | `controller`, `links` | the metadata, and other brokers |
+//! | `controller`, `links`, `standings` | the metadata, and other brokers |
 //! | `lifecycle` | start, new views, stop |
 //! | `observe`, `inventory`, `test_access` | what health and tests see of a shard |
 
@@ -36,6 +36,7 @@ mod observe;
 mod placement;
 mod receive;
 mod replication;
+mod standings;
 pub mod test_access;
 mod transactions;
 mod turn;
@@ -54,6 +55,7 @@ use self::waiters::each_waiter;
 use crate::admin::space::DiskSpace;
 use crate::admin::status::Counters;
 use crate::admin::unconfirmed::Unconfirmed;
+use crate::cluster::standings::Standings;
 use crate::cluster::{Controller, ControllerHandler};
 use crate::data::assignment::Assignment;
 use crate::data::cuts::Cuts;
@@ -99,6 +101,8 @@ pub(crate) struct Parts {
     unconfirmed: Unconfirmed,
     space: DiskSpace,
     health: HealthExchange,
+    /// Used only on shard 0.
+    standings: Standings,
     inventory: inventory::PartialInventory,
     inspector: Inspector,
     recorder: Recorder,
@@ -333,6 +337,7 @@ impl Parts {
         each_waiter(|waiter| (waiter.on_woken)(self, cx));
 
         if self.timers.take_due(Tick::Metadata, now) {
+            self.tick_standings(cx);
             self.tick_controller(cx);
         }
         if self.timers.take_due(Tick::Replicas, now) {
@@ -378,6 +383,8 @@ impl Parts {
             ShardMessage::Watch(message) => self.watches().on_message(cx, from, message),
             ShardMessage::Commit(message) => self.on_commit_message(cx, message),
             ShardMessage::Cut(address, message) => self.on_cut_message(cx, address, message),
+            ShardMessage::BucketFailed => self.on_bucket_failed(cx),
+            ShardMessage::Fitness(fitness) => self.on_fitness(cx, fitness),
             ShardMessage::Propose(change) => self.on_change(cx, Caller::Broker, change),
             ShardMessage::View(view) => self.on_view(cx, view),
             ShardMessage::ViewApplied { version } => self.on_view_applied(cx, from, version),

@@ -124,7 +124,13 @@ impl Parts {
                 inspection: status.inspection,
             });
 
-        let mut report = BucketReport { requests, keeper, ..BucketReport::default() };
+        // A broker without the bucket soon leads no lane, so no upload would show its failure.
+        let own_failure = self.standings.own_bucket_failure(cx.now.monotonic);
+        let upload_failure =
+            own_failure.map(|error| (LaneId::METADATA, short_cause(&error.to_string())));
+
+        let mut report =
+            BucketReport { requests, keeper, upload_failure, ..BucketReport::default() };
         for lane in self.lanes.iter().filter(|lane| lane.id() != LaneId::METADATA) {
             report.add(observe_tier(lane));
         }

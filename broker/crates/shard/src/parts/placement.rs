@@ -209,6 +209,7 @@ impl Parts {
         let counts = LaneCounts::of(cx.config, cx.view);
         let mut config = log_config(cx.config, id, directory, index.0, counts);
         config.replicated = is_replicated;
+        config.is_clock_confirmed = cx.fitness.is_clock_confirmed;
         config.bucket = bucket_access(cx).filter(|_| id != LaneId::METADATA);
         // A single broker takes its first topic only when its first lanes have started.
         let has_served_alone = !cx.config.is_clustered()

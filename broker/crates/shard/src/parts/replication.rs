@@ -349,8 +349,12 @@ impl Parts {
     /// Tells all replicas whether this broker is draining. If it is, they offer their leaderships to followers.
     pub(super) fn offer_transfers(&mut self, cx: &mut Cx<'_>) {
         let is_draining = self.lifecycle.must_not_lead(cx);
+        let unfit = cx.fitness.unfit.clone();
         for lane in self.lanes.indexes() {
-            self.with_replica(cx, lane, |replica, _, _| replica.set_draining(is_draining));
+            self.with_replica(cx, lane, |replica, _, _| {
+                replica.set_unfit(&unfit);
+                replica.set_draining(is_draining);
+            });
         }
     }
 

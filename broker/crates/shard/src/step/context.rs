@@ -15,6 +15,7 @@ use corelog_protocol::ids::{LaneId, ShardId};
 use super::config::ShardConfig;
 use super::counters::ShardCounters;
 use super::effect::{Effect, Effects};
+use super::fitness::Fitness;
 use super::ledgers::Ledgers;
 use super::loan::Loan;
 use super::message::ShardMessage;
@@ -26,6 +27,7 @@ pub(crate) struct Common {
     config: ShardConfig,
     view: Arc<View>,
     disk_quotas: Arc<DiskQuotas>,
+    fitness: Fitness,
     counters: ShardCounters,
     held_bytes: usize,
     ledgers: Ledgers,
@@ -41,6 +43,7 @@ impl Common {
         Self {
             ledgers: Ledgers::new(&config),
             bucket: Bucket::new(config.memory_bytes / 8),
+            fitness: Fitness { is_clock_confirmed: !config.is_clustered(), unfit: Vec::new() },
             config,
             view: Arc::default(),
             disk_quotas: Arc::default(),
@@ -64,6 +67,7 @@ impl Common {
             config,
             view,
             disk_quotas,
+            fitness,
             counters,
             held_bytes,
             ledgers,
@@ -80,6 +84,7 @@ impl Common {
             config,
             view,
             disk_quotas,
+            fitness,
             counters,
             held_bytes,
             ledgers,
@@ -127,6 +132,7 @@ pub(crate) struct Cx<'a> {
     pub view: &'a mut Arc<View>,
     /// The use of the quotas on disk space, as last measured.
     pub disk_quotas: &'a mut Arc<DiskQuotas>,
+    pub fitness: &'a mut Fitness,
     pub counters: &'a mut ShardCounters,
     /// Heap bytes held on behalf of clients: fetch state, and batches on their way to another shard. Part of the memory
     /// budget, see `admission`.

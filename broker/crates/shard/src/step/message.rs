@@ -17,6 +17,8 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::Watch;
 use corelog_replica::LaneReport;
 
+use super::fitness::Fitness;
+
 /// Clients that connect to the right shard cause no such messages, except for metadata changes and reports.
 #[derive(Debug)]
 pub enum ShardMessage {
@@ -48,6 +50,10 @@ pub enum ShardMessage {
     Commit(CommitMessage),
     /// Between the controller and a lane, for a restore point.
     Cut(CutAddress, CutMessage),
+    /// To shard 0: an order to the bucket has failed.
+    BucketFailed,
+    /// From shard 0: the comparison with the other brokers has a new result.
+    Fitness(Fitness),
     /// To shard 0: a change of the metadata that needs no answer.
     Propose(Change),
     /// From shard 0: new metadata. Answered with `ViewApplied`.

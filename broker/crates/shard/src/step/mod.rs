@@ -8,6 +8,7 @@ pub mod counters;
 mod disk_quota;
 pub mod effect;
 pub mod event;
+pub mod fitness;
 pub mod lane_index;
 pub mod ledgers;
 pub mod lifecycle;

@@ -4,7 +4,7 @@ use super::machine::DueCut;
 use super::plan::empty_disk::BackupStep;
 use super::plan::{CutWay, FaultKind};
 use super::streams::{Owner, Stream};
-use super::{Action, World};
+use super::{Action, WALL_START_MS, World};
 
 impl World {
     pub(super) fn on_fault(&mut self, fault: FaultKind) {
@@ -92,6 +92,9 @@ impl World {
             FaultKind::CorruptUp => self.some_clients(|stream| stream.faults.corrupts = true),
             FaultKind::FailDials { broker, length } => {
                 self.network.dials_fail_until.insert(broker, self.now + length);
+            }
+            FaultKind::WrongClock { broker, ahead_ms } => {
+                self.machines[broker].wall_offset_ms = WALL_START_MS + ahead_ms;
             }
             FaultKind::WallJump { broker, millis } => {
                 self.machines[broker].wall_offset_ms += millis;

@@ -2,6 +2,7 @@
 //! are reached soon.
 
 mod bucket;
+mod clocks;
 pub mod empty_disk;
 mod faults;
 mod growth;
@@ -261,6 +262,11 @@ pub enum FaultKind {
         broker: usize,
         length: u64,
     },
+    /// Sets a broker's clock so many ms ahead of the true time. That excuses no early expiry.
+    WrongClock {
+        broker: usize,
+        ahead_ms: i64,
+    },
     WallJump {
         broker: usize,
         millis: i64,
@@ -314,6 +320,7 @@ impl FaultKind {
             Self::NewAddress { .. } => "fault new address",
             Self::CorruptUp => "fault bit flipped on the network",
             Self::FailDials { .. } => "fault dials failing",
+            Self::WrongClock { .. } => "fault wrong clock",
             Self::WallJump { .. } => "fault wall clock jump",
         }
     }
@@ -496,7 +503,9 @@ impl Plan {
     }
 
     pub fn has_clock_jumps(&self) -> bool {
-        self.faults.iter().any(|(_, fault)| matches!(fault, FaultKind::WallJump { .. }))
+        self.faults.iter().any(|(_, fault)| {
+            matches!(fault, FaultKind::WallJump { .. } | FaultKind::WrongClock { .. })
+        })
     }
 
     /// Number of brokers that form the cluster.

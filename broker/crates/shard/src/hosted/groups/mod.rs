@@ -245,7 +245,7 @@ impl Groups {
             classic_bytes_max: (cx.config.memory_bytes / 8)
                 .clamp(CLASSIC_BYTES_MIN, CLASSIC_BYTES_MAX),
             budget: self.budget.clone(),
-            is_wall_trusted: self.wall.is_trusted(cx.now),
+            is_wall_trusted: self.wall.is_trusted(cx.now) && cx.fitness.is_clock_confirmed,
             connection: None,
             subject: &Subject::Unauthenticated,
         }

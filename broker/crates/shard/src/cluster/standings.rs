@@ -1,0 +1,230 @@
+//! A broker alone cannot tell whether its clock is wrong, or whether the bucket fails only for it. So
+//! each broker sends its *standing* to the others once a second, and compares theirs with its own.
+//!
+//! - Its clock is *confirmed* if it is not ahead of a majority. Only then does it expire anything by age.
+//! - It is *unfit* if its clock is far from the majority's, or if the bucket fails for it and works
+//!   for another broker. It then offers its leaderships to fit brokers, and keeps those that none can take.
+//!
+//! A delayed message makes its sender's clock seem behind. That can withhold a confirmation, but never give one.
+
+use std::collections::BTreeMap;
+
+use corelog_base::codec::{DecodeError, Reader, Writer, fields, variants};
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::time::{Monotonic, Nanos, Wall};
+use corelog_base::limits::CLUSTER_VERSION_0_5;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_history::{Job, probe};
+use corelog_protocol::ids::BrokerId;
+
+use crate::Cx;
+use crate::step::fitness::Fitness;
+
+/// Standings share their kind of frame with the health reports, whose formats count from 1.
+const FORMAT: u8 = 0x80;
+const SEND_EVERY: Nanos = Nanos::from_secs(1);
+/// After this time, a silent broker's standing says nothing about the bucket.
+const ACCESS_VALID_FOR: Nanos = Nanos::from_secs(5);
+/// Clocks agree if they are at most so many ms apart. Records can expire that much too early.
+const CLOCKS_APART_MS_MAX: i64 = 10_000;
+/// A fault must last this long. After an outage of the bucket, the brokers do not recover at the same moment.
+const UNFIT_AFTER: Nanos = Nanos::from_secs(8);
+const CHECK_PAUSE: Nanos = Nanos::from_secs(2);
+
+/// The message of one broker about itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Standing {
+    wall: Wall,
+    access: Access,
+    is_unfit: bool,
+}
+
+/// The result of a broker's last check of the bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Access {
+    /// Checks cost requests, so they run only while a broker has failures.
+    Unchecked,
+    Works,
+    Fails,
+}
+
+fields!(Standing { wall, access, is_unfit });
+variants!(Access {
+    0 => Unchecked,
+    1 => Works,
+    2 => Fails,
+});
+
+#[derive(Debug, Default)]
+pub(crate) struct Standings {
+    /// The latest standing of each other broker, with its arrival.
+    peers: BTreeMap<BrokerId, (Standing, Monotonic)>,
+    check: Check,
+    checked: Option<Result<(), BucketError>>,
+    faulty_since: Option<Monotonic>,
+    send_at: Monotonic,
+}
+
+/// The check of this broker's access to the bucket.
+#[derive(Debug, Default)]
+enum Check {
+    #[default]
+    Idle,
+    DueAt(Monotonic),
+    Running(Job<Result<(), BucketError>>),
+}
+
+impl Standing {
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Reader::new(bytes, FORMAT)?.1.get()
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut writer = Writer::new(FORMAT, 0);
+        writer.put(self);
+        writer.finish()
+    }
+}
+
+impl Standings {
+    pub fn on_standing(&mut self, from: BrokerId, standing: Standing, now: Monotonic) {
+        self.peers.insert(from, (standing, now));
+    }
+
+    /// The other broker may have restarted, and expires nothing until it has the standings.
+    pub fn on_link_up(&mut self) {
+        self.send_at = Monotonic(0);
+    }
+
+    /// Plans a check of the bucket, unless one is planned or running.
+    pub fn doubt_bucket(&mut self, now: Monotonic) {
+        if matches!(self.check, Check::Idle) {
+            self.check = Check::DueAt(now + CHECK_PAUSE);
+        }
+    }
+
+    /// Compares this broker with the others.
+    pub fn on_tick(&mut self, cx: &Cx<'_>) -> Fitness {
+        if !are_exchanged(cx) {
+            // An outdated view may only seem to be from before the upgrade.
+            return Fitness { is_clock_confirmed: cx.is_view_caught_up(), unfit: Vec::new() };
+        }
+        let now = cx.now.monotonic;
+        self.peers.retain(|broker, _| cx.view.broker(*broker).is_some());
+        self.advance_check(cx);
+
+        let clocks = self.compare_clocks(cx);
+        let is_faulty = clocks.is_own_wrong() || self.own_bucket_failure(now).is_some();
+        self.faulty_since = is_faulty.then(|| self.faulty_since.unwrap_or(now));
+
+        let others = self.peers.iter().filter(|(_, (standing, _))| standing.is_unfit);
+        let mut unfit: Vec<BrokerId> = others.map(|(broker, _)| *broker).collect();
+        if self.is_unfit(now) {
+            unfit.push(cx.config.broker);
+        }
+        let is_clock_confirmed = clocks.is_own_confirmed() || is_planted(Bug::OwnClockTrusted);
+        Fitness { is_clock_confirmed, unfit }
+    }
+
+    /// Returns this broker's standing if it is time to send it.
+    pub fn take_due(&mut self, cx: &Cx<'_>) -> Option<Standing> {
+        let now = cx.now.monotonic;
+        if now < self.send_at || !are_exchanged(cx) {
+            return None;
+        }
+        self.send_at = now + SEND_EVERY;
+        Some(Standing { wall: cx.now.wall, access: self.access(), is_unfit: self.is_unfit(now) })
+    }
+
+    /// The reason for which this broker cannot use the bucket, if another one can.
+    pub fn own_bucket_failure(&self, now: Monotonic) -> Option<&BucketError> {
+        let failure = self.checked.as_ref()?.as_ref().err();
+        failure.filter(|_| self.has_peer_with(Access::Works, now))
+    }
+
+    fn is_unfit(&self, now: Monotonic) -> bool {
+        self.faulty_since.is_some_and(|since| now >= since + UNFIT_AFTER)
+    }
+
+    fn access(&self) -> Access {
+        match self.checked {
+            None => Access::Unchecked,
+            Some(Ok(())) => Access::Works,
+            Some(Err(_)) => Access::Fails,
+        }
+    }
+
+    fn has_peer_with(&self, access: Access, now: Monotonic) -> bool {
+        self.peers.values().any(|(standing, arrival)| {
+            standing.access == access && now < *arrival + ACCESS_VALID_FOR
+        })
+    }
+
+    fn advance_check(&mut self, cx: &Cx<'_>) {
+        let now = cx.now.monotonic;
+        let record = cx.view.state().bucket().filter(|record| record.generation > 0);
+        let Some(record) = record.filter(|_| !self.peers.is_empty()) else { return };
+        if self.access() == Access::Fails || self.has_peer_with(Access::Fails, now) {
+            self.doubt_bucket(now);
+        }
+
+        match &mut self.check {
+            Check::Idle => self.checked = None,
+            Check::DueAt(at) if now < *at => {}
+            Check::DueAt(_) => {
+                let bucket = cx.bucket.at(&record.url);
+                let check = probe::check_access(bucket, record.generation, record.is_owner());
+                self.check = Check::Running(Job::new(check));
+            }
+            Check::Running(job) => {
+                if let Some(result) = job.poll() {
+                    self.checked = Some(result);
+                    self.check = Check::Idle;
+                }
+            }
+        }
+    }
+
+    fn compare_clocks(&self, cx: &Cx<'_>) -> Clocks {
+        let all = cx.view.state().brokers().count();
+        let mut clocks = Clocks { all, agreeing: 1, ahead: 0, behind: 0 };
+        for (standing, arrival) in self.peers.values() {
+            // The monotonic clock carries the other broker's time on, so a jump of the own clock shows at once.
+            let elapsed_ms = (cx.now.monotonic - *arrival).as_millis();
+            let theirs = standing.wall.0.saturating_add_unsigned(elapsed_ms);
+            match theirs.saturating_sub(cx.now.wall.0) {
+                lead_ms if lead_ms > CLOCKS_APART_MS_MAX => clocks.ahead += 1,
+                lead_ms if lead_ms < -CLOCKS_APART_MS_MAX => clocks.behind += 1,
+                _ => clocks.agreeing += 1,
+            }
+        }
+        clocks
+    }
+}
+
+/// Brokers of release 0.4.0 know no standings.
+fn are_exchanged(cx: &Cx<'_>) -> bool {
+    cx.view.state().settings().version >= CLUSTER_VERSION_0_5
+}
+
+/// Counts of brokers, by their clock in comparison with this broker's.
+struct Clocks {
+    /// Includes the brokers that have sent no standing.
+    all: usize,
+    /// Includes this broker.
+    agreeing: usize,
+    ahead: usize,
+    behind: usize,
+}
+
+impl Clocks {
+    /// Whether a record that has expired here has also expired for a majority.
+    fn is_own_confirmed(&self) -> bool {
+        2 * (self.agreeing + self.ahead) > self.all
+    }
+
+    /// The median clock is never wrong, and is confirmed. So some broker can always expire records.
+    fn is_own_wrong(&self) -> bool {
+        2 * self.behind >= self.all.max(1) || 2 * self.ahead > self.all
+    }
+}
