@@ -117,6 +117,15 @@ tests:
           - { labels: 'ALERTS{alertname="CorelogBucketReadOnly", alertstate="firing", severity="warning", job="corelog"}', value: 1 }
   - interval: 1m
     input_series:
+      - { series: 'corelog_health_findings{job="corelog", instance="a", condition="cluster_superseded"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 60m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CorelogClusterSuperseded", alertstate="firing", severity="critical", job="corelog"}', value: 1 }
+  - interval: 1m
+    input_series:
       - { series: 'corelog_health_findings{job="corelog", instance="a", condition="bucket_failing"}', values: 0x30 1x30 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 30m, exp_samples: [] }

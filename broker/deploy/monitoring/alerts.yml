@@ -86,6 +86,12 @@ groups:
         annotations:
           summary: "A replica is far behind. Run `corelog cluster status` for the next step."
           runbook: operating/findings.md#replica_behind
+      - alert: CorelogClusterSuperseded
+        expr: max by (job) (corelog_health_findings{condition="cluster_superseded"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Another cluster has taken this cluster's bucket over. Run `corelog cluster status` for the next step."
+          runbook: operating/findings.md#cluster_superseded
       - alert: CorelogBucketDamaged
         expr: max by (job) (corelog_health_findings{condition="bucket_damaged"}) > 0
         labels: { severity: critical }

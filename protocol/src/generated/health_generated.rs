@@ -997,6 +997,7 @@ impl<'a> HealthReply<'a> {
   pub const VT_UNEVEN_LOAD: ::flatbuffers::VOffsetT = 10;
   pub const VT_BUCKET: ::flatbuffers::VOffsetT = 12;
   pub const VT_TOPIC_LOADS: ::flatbuffers::VOffsetT = 14;
+  pub const VT_CLUSTER: ::flatbuffers::VOffsetT = 16;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1008,6 +1009,7 @@ impl<'a> HealthReply<'a> {
     args: &'args HealthReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<HealthReply<'bldr>> {
     let mut builder = HealthReplyBuilder::new(_fbb);
+    if let Some(x) = args.cluster { builder.add_cluster(x); }
     if let Some(x) = args.topic_loads { builder.add_topic_loads(x); }
     if let Some(x) = args.bucket { builder.add_bucket(x); }
     if let Some(x) = args.uneven_load { builder.add_uneven_load(x); }
@@ -1060,6 +1062,13 @@ impl<'a> HealthReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicLoad>>>>(HealthReply::VT_TOPIC_LOADS, None)}
   }
+  #[inline]
+  pub fn cluster(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HealthReply::VT_CLUSTER, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for HealthReply<'_> {
@@ -1074,6 +1083,7 @@ impl ::flatbuffers::Verifiable for HealthReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("uneven_load", Self::VT_UNEVEN_LOAD, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<BucketActivity>>("bucket", Self::VT_BUCKET, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TopicLoad>>>>("topic_loads", Self::VT_TOPIC_LOADS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("cluster", Self::VT_CLUSTER, false)?
      .finish();
     Ok(())
   }
@@ -1085,6 +1095,7 @@ pub struct HealthReplyArgs<'a> {
     pub uneven_load: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub bucket: Option<::flatbuffers::WIPOffset<BucketActivity<'a>>>,
     pub topic_loads: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicLoad<'a>>>>>,
+    pub cluster: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
 impl<'a> Default for HealthReplyArgs<'a> {
   #[inline]
@@ -1096,6 +1107,7 @@ impl<'a> Default for HealthReplyArgs<'a> {
       uneven_load: None,
       bucket: None,
       topic_loads: None,
+      cluster: None,
     }
   }
 }
@@ -1130,6 +1142,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HealthReplyBuilder<'a, 'b, A>
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_TOPIC_LOADS, topic_loads);
   }
   #[inline]
+  pub fn add_cluster(&mut self, cluster: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_CLUSTER, cluster);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HealthReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     HealthReplyBuilder {
@@ -1153,6 +1169,7 @@ impl ::core::fmt::Debug for HealthReply<'_> {
       ds.field("uneven_load", &self.uneven_load());
       ds.field("bucket", &self.bucket());
       ds.field("topic_loads", &self.topic_loads());
+      ds.field("cluster", &self.cluster());
       ds.finish()
   }
 }

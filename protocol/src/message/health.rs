@@ -114,6 +114,8 @@ tables! {
         bucket: Option<BucketActivity>,
         /// The busiest topics of each lane, at most [`TOPIC_LOADS_MAX`]. `None`: the broker is too old to say.
         topic_loads: Option<Vec<TopicLoad>>,
+        /// Id of the answering broker's cluster, as 32 hexadecimal digits. Empty: unknown.
+        cluster: String,
     } where it {
         it.findings.len() <= FINDINGS_MAX => "health reply: too many findings",
         it.peers.len() <= BROKERS_MAX => "health reply: too many brokers",

@@ -502,6 +502,7 @@ pub fn health_reply() -> HealthReply {
         peers: vec![peer],
         uneven_load: String::new(),
         topic_loads: None,
+        cluster: String::new(),
         bucket: None,
     }
 }

@@ -16,6 +16,8 @@ use corelog_protocol::ids::{ClusterId, LaneId};
 pub const BUCKET_TEXT_BYTES_MAX: usize = 1_000;
 /// Lost objects that an operator can accept.
 const ACCEPTED_MAX: usize = 16_384;
+const TAKEN_OVER: &str = "another cluster has taken it over";
+const FOREIGN_POINTS: &str = "it has restore points that this cluster has not made";
 const DETACHED: &str = "an operator has detached it";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -225,6 +227,12 @@ impl BucketRecord {
         matches!(&self.role, BucketRole::ReadOnly { reason } if **reason == *DETACHED)
     }
 
+    /// Whether the cluster has found that another one writes to its bucket.
+    pub fn is_superseded(&self) -> bool {
+        let BucketRole::ReadOnly { reason } = &self.role else { return false };
+        reason.starts_with(TAKEN_OVER) || reason.starts_with(FOREIGN_POINTS)
+    }
+
     pub fn may_evict(&self) -> bool {
         self.is_owner() && self.inspections.condition == BucketCondition::Intact
     }
@@ -368,13 +376,12 @@ impl BucketRecord {
         match by {
             Successor::Claim { generation } => {
                 self.give_up(&format!(
-                    "another cluster has taken it over, as generation {generation}"
+                    "{TAKEN_OVER}, as generation {generation}"
                 ));
             }
             Successor::ListedPoint { number } if number <= self.points.number => return false,
             Successor::ListedPoint { .. } | Successor::ConflictingPoint => self.give_up(
-                "it has restore points that this cluster has not made: these data directories are \
-                 outdated, or a copy of them is running",
+                &format!("{FOREIGN_POINTS}: these data directories are outdated, or a copy of them is running")
             ),
         }
         true

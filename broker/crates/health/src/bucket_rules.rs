@@ -90,6 +90,16 @@ fn check_record(round: &mut Round<'_>, record: &BucketRecord) {
     if let BucketRole::ReadOnly { reason } = &record.role
         && !record.is_detached()
     {
+        if record.is_superseded() {
+            let summary = format!(
+                "this cluster has lost its bucket {url}, which gets none of its new records: {reason}"
+            );
+            let advice = "move all clients to the other cluster, save the records that only this one has with \
+                `corelog topic copy`, and stop it; if this one shall go on instead, stop the other one at \
+                once, and run `corelog bucket attach --take-over` with that URL";
+            return round.add(Condition::ClusterSuperseded, "", summary, advice);
+        }
+
         let summary =
             format!("the cluster only reads {url}, and takes no restore points: {reason}");
         let advice = format!(

@@ -25,6 +25,7 @@ macro_rules! conditions {
 }
 
 conditions! {
+    ClusterSuperseded: "cluster_superseded", Critical;
     DirectoryFailed: "directory_failed", Critical;
     DiskFull: "disk_full", Critical;
     QuorumLost: "quorum_lost", Critical;

@@ -171,6 +171,8 @@ impl Evaluator {
             uneven_load: self.uneven_load.clone(),
             bucket: self.bucket.clone(),
             topic_loads: None,
+            // The shard knows the id, and adds it.
+            cluster: String::new(),
         }
     }
 

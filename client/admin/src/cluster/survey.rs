@@ -64,10 +64,38 @@ fn ask_all(session: &Session, configured: &str) -> Result<Vec<Answer>> {
             addresses.iter().map(|address| scope.spawn(|| ask(session, address))).collect();
         asking.into_iter().filter_map(|thread| thread.join().ok().flatten()).collect()
     });
+    Ok(of_one_cluster(first, others))
+}
+
+/// Keeps one answer of each peer of the first broker. A restored broker may run at the address of such a peer.
+fn of_one_cluster(mut first: HealthReply, mut others: Vec<Answer>) -> Vec<Answer> {
+    let is_foreign = |answer: &mut Answer| {
+        let (own, other) = (&first.cluster, &answer.health.cluster);
+        !own.is_empty() && !other.is_empty() && own != other
+    };
+    let foreign: Vec<Finding> = others.extract_if(.., is_foreign).map(foreign_finding).collect();
+    for health in others.iter_mut().map(|answer| &mut answer.health).chain([&mut first]) {
+        health.findings.splice(0..0, foreign.iter().cloned());
+    }
+
     let mut expected: BTreeSet<BrokerId> = first.peers.iter().map(|peer| peer.broker).collect();
     let mut answers = vec![Answer { health: first, address: None }];
     answers.extend(others.into_iter().filter(|answer| expected.remove(&answer.health.broker)));
-    Ok(answers)
+    answers
+}
+
+fn foreign_finding(Answer { health, address }: Answer) -> Finding {
+    let address = address.unwrap_or_default();
+    Finding {
+        condition: "broker_not_answering".into(),
+        severity: Severity::Degraded,
+        summary: format!("the broker at {address} belongs to another cluster, {}", health.cluster),
+        advice: "if that cluster has replaced this one, stop the old brokers, since clients can \
+            reach both; otherwise correct that broker's `cluster.id`"
+            .into(),
+        since_ms: wall_ms(),
+        subject: address,
+    }
 }
 
 fn ask(session: &Session, address: &str) -> Option<Answer> {
@@ -243,12 +271,26 @@ mod tests {
                 topic_loads: None,
                 bucket: None,
                 uneven_load: String::new(),
+                cluster: "old".into(),
                 broker: BrokerId(broker),
                 findings,
                 peers,
             },
             address: None,
         }
+    }
+
+    #[test]
+    fn restored_broker_at_an_old_address_hides_no_finding_of_the_old_cluster() {
+        let health =
+            HealthReply { cluster: "new".into(), peers: Vec::new(), ..answer(1, &[]).health };
+        let restored = Answer { health, address: Some("host1".into()) };
+        let first = answer(2, &[1]).health;
+
+        let answers = of_one_cluster(first.clone(), vec![restored, answer(3, &[1])]);
+        let findings = combine(&answers).health.findings;
+        assert_eq!(findings[0].summary, "the broker at host1 belongs to another cluster, new");
+        assert_eq!(findings[1..], first.findings);
     }
 
     #[test]

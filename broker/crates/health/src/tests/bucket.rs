@@ -95,7 +95,8 @@ fn damaged_bucket_is_critical_until_the_loss_is_accepted() {
 fn lost_claim_is_a_finding_until_an_operator_detaches_the_bucket() {
     let mut rig = Rig::with_bucket();
     rig.change(BucketChange::Superseded { generation: 1, by: Successor::Claim { generation: 2 } });
-    assert_eq!(rig.after(1), "bucket_read_only");
+    assert_eq!(rig.after(1), "cluster_superseded");
+    assert_eq!(rig.evaluator.reply().state(), "critical");
 
     rig.change(BucketChange::Detach);
     assert_eq!(rig.after(1), "");

@@ -123,7 +123,9 @@ impl Parts {
                 Next::Wait
             }
             AdminCall::Health(_) => {
-                AdminAnswer::Health(self.health.latest(cx.now.monotonic)?).into()
+                let mut health = self.health.latest(cx.now.monotonic)?;
+                health.cluster = format!("{:032x}", cx.config.cluster.0);
+                AdminAnswer::Health(health).into()
             }
             AdminCall::BucketStatus(_) => {
                 let activity =
