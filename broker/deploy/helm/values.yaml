@@ -35,6 +35,13 @@ storage:
   # It must provide ext4 or XFS. Empty: the default class.
   className: ""
 
+# Credentials for the bucket of `corelog bucket attach`. One of the two is enough.
+bucket:
+  # A Secret whose entries become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  secret: ""
+  # An existing service account for the pods, to which your provider has given a role.
+  serviceAccount: ""
+
 # Further settings, by the names of their environment variables: for example CORELOG_KAFKA_AUTO_CREATE_TOPICS: "false".
 # Write each value as a string. A change restarts the brokers, one after the other.
 env: {}

@@ -23,6 +23,9 @@ spec:
         prometheus.io/scheme: https
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
+      {{- with (.Values.bucket).serviceAccount }}
+      serviceAccountName: {{ . | quote }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       # The broker itself needs up to 30 s to stop.
@@ -57,6 +60,9 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           envFrom:
             - configMapRef: { name: {{ $name }}-brokers }
+            {{- with (.Values.bucket).secret }}
+            - secretRef: { name: {{ . | quote }} }
+            {{- end }}
           env:
             - name: CORELOG_CLUSTER_BROKER
               valueFrom:
