@@ -72,6 +72,7 @@ pub const OPERATIONS: &[Route] = &[
     Route::change::<cluster::PauseHealing>("cluster/healing/pause"),
     Route::change::<cluster::ResumeHealing>("cluster/healing/resume"),
     Route::report::<bucket::ShowBucket>("bucket/status"),
+    Route::report::<bucket::ListBucketTopics>("bucket/topics"),
     Route::change::<bucket::AttachBucket>("bucket/attach"),
     Route::change::<bucket::DetachBucket>("bucket/detach"),
     Route::change::<bucket::TakePoint>("bucket/checkpoint"),

@@ -2,16 +2,18 @@
 
 use clap::Subcommand;
 use corelog_admin::bucket::{
-    AttachBucket, Bucket, DetachBucket, HoldBucket, ShowBucket, TakePoint, VerifyBucket,
+    AttachBucket, Bucket, DetachBucket, HoldBucket, ListBucketTopics, ShowBucket, TakePoint,
+    VerifyBucket,
 };
 
 use crate::failure::{Failure, Result};
 use crate::operation::{Guarded, Runner};
-use crate::output::lines;
+use crate::output::{lines, table_of};
 
 #[derive(Subcommand, Debug)]
 pub enum BucketCommand {
     Status(ShowBucket),
+    Topics(ListBucketTopics),
     Attach(Guarded<AttachBucket>),
     Detach(Guarded<DetachBucket>),
     Checkpoint(Guarded<TakePoint>),
@@ -22,6 +24,9 @@ pub enum BucketCommand {
 pub fn run(runner: Runner<'_>, command: &BucketCommand) -> Result<()> {
     match command {
         BucketCommand::Status(show) => runner.report(show, Failure::from, status_text),
+        BucketCommand::Topics(list) => {
+            runner.report(list, Failure::from, |topics| table_of("topic bytes", topics))
+        }
         BucketCommand::Attach(attach) => runner.change(attach, Failure::from, |bucket| {
             format!("{}; `corelog bucket status` shows the progress of its uploads", bucket.summary)
         }),

@@ -101,6 +101,7 @@ impl Admin {
         delete_records(topic: &str, partition: u32, before: Offset) -> Offset;
         space() -> SpaceReply;
         topic_space() -> Vec<TopicSpace>;
+        bucket_space() -> SpaceReply;
         pause_cleaner(is_paused: bool) -> SpaceReply;
         status(prefix: &str) -> StatusReply;
         slow_requests(within: Duration) -> SlowRequestsReply;

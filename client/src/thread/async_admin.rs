@@ -299,16 +299,31 @@ impl AsyncAdmin {
     /// # Errors
     /// As [`Self::space`].
     pub async fn topic_space(&self) -> Result<Vec<TopicSpace>, Error> {
+        Ok(self.all_space(Space::default()).await?.topics)
+    }
+
+    /// Returns the bytes of each topic in the bucket, for the lanes that the answering broker leads.
+    /// Repeat the call until [`SpaceReply::lanes_counted`] includes all of those.
+    ///
+    /// # Errors
+    /// As [`Self::space`].
+    pub async fn bucket_space(&self) -> Result<SpaceReply, Error> {
+        self.all_space(Space { in_bucket: true, ..Space::default() }).await
+    }
+
+    /// Joins all pages of topics.
+    async fn all_space(&self, request: Space) -> Result<SpaceReply, Error> {
         /// The most topics of a cluster take fewer pages, even with the smallest frames.
         const PAGES_MAX: usize = 1_000;
-        let (mut topics, mut topics_from) = (Vec::new(), Some(TopicId(0)));
+        let mut all = self.call(Space { topics_from: Some(TopicId(0)), ..request }).await?;
         for _ in 0..PAGES_MAX {
-            let page = self.call(Space { topics_from, ..Space::default() }).await?;
-            topics.extend(page.topics);
-            topics_from = page.topics_next;
-            if topics_from.is_none() {
-                return Ok(topics);
+            if all.topics_next.is_none() {
+                return Ok(all);
             }
+            let page = self.call(Space { topics_from: all.topics_next, ..request }).await?;
+            all.topics.extend(page.topics);
+            all.topics_next = page.topics_next;
+            all.lanes_counted = all.lanes_counted.min(page.lanes_counted);
         }
         Err(Error::Protocol("endless list of topics"))
     }

@@ -693,6 +693,7 @@ impl<'a> ::flatbuffers::Follow<'a> for Space<'a> {
 impl<'a> Space<'a> {
   pub const VT_PAUSE_CLEANER: ::flatbuffers::VOffsetT = 4;
   pub const VT_TOPICS_FROM: ::flatbuffers::VOffsetT = 6;
+  pub const VT_IN_BUCKET: ::flatbuffers::VOffsetT = 8;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -705,6 +706,7 @@ impl<'a> Space<'a> {
   ) -> ::flatbuffers::WIPOffset<Space<'bldr>> {
     let mut builder = SpaceBuilder::new(_fbb);
     if let Some(x) = args.topics_from { builder.add_topics_from(x); }
+    builder.add_in_bucket(args.in_bucket);
     if let Some(x) = args.pause_cleaner { builder.add_pause_cleaner(x); }
     builder.finish()
   }
@@ -724,6 +726,13 @@ impl<'a> Space<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(Space::VT_TOPICS_FROM, None)}
   }
+  #[inline]
+  pub fn in_bucket(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(Space::VT_IN_BUCKET, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Space<'_> {
@@ -734,6 +743,7 @@ impl ::flatbuffers::Verifiable for Space<'_> {
     v.visit_table(pos)?
      .visit_field::<bool>("pause_cleaner", Self::VT_PAUSE_CLEANER, false)?
      .visit_field::<u32>("topics_from", Self::VT_TOPICS_FROM, false)?
+     .visit_field::<bool>("in_bucket", Self::VT_IN_BUCKET, false)?
      .finish();
     Ok(())
   }
@@ -741,6 +751,7 @@ impl ::flatbuffers::Verifiable for Space<'_> {
 pub struct SpaceArgs {
     pub pause_cleaner: Option<bool>,
     pub topics_from: Option<u32>,
+    pub in_bucket: bool,
 }
 impl<'a> Default for SpaceArgs {
   #[inline]
@@ -748,6 +759,7 @@ impl<'a> Default for SpaceArgs {
     SpaceArgs {
       pause_cleaner: None,
       topics_from: None,
+      in_bucket: false,
     }
   }
 }
@@ -764,6 +776,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SpaceBuilder<'a, 'b, A> {
   #[inline]
   pub fn add_topics_from(&mut self, topics_from: u32) {
     self.fbb_.push_slot_always::<u32>(Space::VT_TOPICS_FROM, topics_from);
+  }
+  #[inline]
+  pub fn add_in_bucket(&mut self, in_bucket: bool) {
+    self.fbb_.push_slot::<bool>(Space::VT_IN_BUCKET, in_bucket, false);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SpaceBuilder<'a, 'b, A> {
@@ -785,6 +801,7 @@ impl ::core::fmt::Debug for Space<'_> {
     let mut ds = f.debug_struct("Space");
       ds.field("pause_cleaner", &self.pause_cleaner());
       ds.field("topics_from", &self.topics_from());
+      ds.field("in_bucket", &self.in_bucket());
       ds.finish()
   }
 }
@@ -922,6 +939,7 @@ impl<'a> SpaceReply<'a> {
   pub const VT_TOPICS: ::flatbuffers::VOffsetT = 8;
   pub const VT_TOPICS_NEXT: ::flatbuffers::VOffsetT = 10;
   pub const VT_FILES: ::flatbuffers::VOffsetT = 12;
+  pub const VT_LANES_COUNTED: ::flatbuffers::VOffsetT = 14;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -933,6 +951,7 @@ impl<'a> SpaceReply<'a> {
     args: &'args SpaceReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<SpaceReply<'bldr>> {
     let mut builder = SpaceReplyBuilder::new(_fbb);
+    builder.add_lanes_counted(args.lanes_counted);
     if let Some(x) = args.files { builder.add_files(x); }
     if let Some(x) = args.topics_next { builder.add_topics_next(x); }
     if let Some(x) = args.topics { builder.add_topics(x); }
@@ -977,6 +996,13 @@ impl<'a> SpaceReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DirectoryFiles>>>>(SpaceReply::VT_FILES, None)}
   }
+  #[inline]
+  pub fn lanes_counted(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(SpaceReply::VT_LANES_COUNTED, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for SpaceReply<'_> {
@@ -990,6 +1016,7 @@ impl ::flatbuffers::Verifiable for SpaceReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, TopicSpace>>>("topics", Self::VT_TOPICS, false)?
      .visit_field::<u32>("topics_next", Self::VT_TOPICS_NEXT, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DirectoryFiles>>>>("files", Self::VT_FILES, false)?
+     .visit_field::<u32>("lanes_counted", Self::VT_LANES_COUNTED, false)?
      .finish();
     Ok(())
   }
@@ -1000,6 +1027,7 @@ pub struct SpaceReplyArgs<'a> {
     pub topics: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, TopicSpace>>>,
     pub topics_next: Option<u32>,
     pub files: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DirectoryFiles<'a>>>>>,
+    pub lanes_counted: u32,
 }
 impl<'a> Default for SpaceReplyArgs<'a> {
   #[inline]
@@ -1010,6 +1038,7 @@ impl<'a> Default for SpaceReplyArgs<'a> {
       topics: None,
       topics_next: None,
       files: None,
+      lanes_counted: 0,
     }
   }
 }
@@ -1040,6 +1069,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SpaceReplyBuilder<'a, 'b, A> 
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SpaceReply::VT_FILES, files);
   }
   #[inline]
+  pub fn add_lanes_counted(&mut self, lanes_counted: u32) {
+    self.fbb_.push_slot::<u32>(SpaceReply::VT_LANES_COUNTED, lanes_counted, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SpaceReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     SpaceReplyBuilder {
@@ -1062,6 +1095,7 @@ impl ::core::fmt::Debug for SpaceReply<'_> {
       ds.field("topics", &self.topics());
       ds.field("topics_next", &self.topics_next());
       ds.field("files", &self.files());
+      ds.field("lanes_counted", &self.lanes_counted());
       ds.finish()
   }
 }

@@ -34,6 +34,8 @@ tables! {
         pause_cleaner: Option<bool>,
         /// Lists a page of topics from this id on. `None`: no topics.
         topics_from: Option<TopicId>,
+        /// Lists the topics with their bytes in the bucket, of the lanes that this broker leads.
+        in_bucket: bool,
     };
 
     /// A data directory as its file system sees it.
@@ -64,6 +66,9 @@ pub struct SpaceReply {
     pub topics: Vec<TopicSpace>,
     /// More topics follow: request them with this id as [`Space::topics_from`].
     pub topics_next: Option<TopicId>,
+    /// With [`Space::in_bucket`]: the number of lanes that the topics include. The first request
+    /// begins the count of a lane, and a later one gets its result.
+    pub lanes_counted: u32,
 }
 
 /// Space of one data directory by cause, in bytes.
@@ -135,6 +140,7 @@ impl SpaceReply {
             directories: table.directories().into_iter().flatten().map(directory).collect(),
             topics: table.topics().into_iter().flatten().map(topic).collect::<Result<_, _>>()?,
             topics_next: table.topics_next().map(TopicId),
+            lanes_counted: table.lanes_counted(),
         })
     }
 }
@@ -159,6 +165,7 @@ impl sealed::Table for SpaceReply {
             directories: Some(builder.create_vector_from_iter(directories)),
             topics: Some(builder.create_vector_from_iter(topics)),
             topics_next: self.topics_next.map(|id| id.0),
+            lanes_counted: self.lanes_counted,
         };
         wire::SpaceReply::create(builder, &args).as_union_value()
     }

@@ -282,7 +282,7 @@ fn message_code_contains_no_unchecked_access() {
 
 #[test]
 fn request_with_a_condition_is_read_only_just_if_that_holds() {
-    let space = |pause_cleaner| Space { pause_cleaner, topics_from: None }.into_call();
+    let space = |pause_cleaner| Space { pause_cleaner, ..Space::default() }.into_call();
     assert!(space(None).is_read_only());
     assert!(!space(Some(false)).is_read_only());
 

@@ -479,7 +479,7 @@ pub fn delete_records_reply() -> DeleteRecordsReply {
 }
 
 pub fn space() -> Space {
-    Space { pause_cleaner: Some(false), topics_from: Some(TopicId(0)) }
+    Space { pause_cleaner: Some(false), topics_from: Some(TopicId(0)), in_bucket: false }
 }
 
 pub fn health() -> Health {
@@ -595,6 +595,7 @@ pub fn space_reply() -> SpaceReply {
         directories: vec![directory],
         files: Vec::new(),
         topics: vec![TopicSpace { topic: TopicId(5), live: 1, dead: 2 }],
+        lanes_counted: 0,
         topics_next: Some(TopicId(9)),
     }
 }

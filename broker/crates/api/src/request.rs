@@ -154,6 +154,8 @@ pub struct SpacePage {
     /// Pauses or resumes the cleaner first. `None`: no change.
     pub pause_cleaner: Option<bool>,
     pub topics: Range<TopicId>,
+    /// Counts the bytes in the bucket, in place of those on the disks.
+    pub in_bucket: bool,
 }
 
 /// A connection counts its open requests by class, and each class has its own limit. So a client that waits in one way

@@ -36,6 +36,7 @@ mod rewind;
 mod root;
 mod semaphore;
 mod upload;
+pub mod usage;
 
 pub use bucket::{Bucket, BucketCounts, PendingOrder};
 pub use catalog::{Catalog, CatalogRef, Page, Table};

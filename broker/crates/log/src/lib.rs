@@ -89,8 +89,8 @@ pub use step::{
 use step::{Common, Lifecycle, Ticks};
 use store::manifest::ManifestFile;
 use store::segments::Segments;
-use tier::Uploader;
 pub use tier::{CutProgress, LaneRestore, RestoreTarget, RestoredFile, TierStatus, UploadFailure};
+use tier::{Uploader, UsageCount};
 use upkeep::CheckpointSchedule;
 use write::last_segment::LastSegment;
 use write::refused::RefusedAppends;
@@ -129,6 +129,7 @@ pub struct Log {
     compactor: Compactor,
     cleaner: Cleaner,
     uploader: Uploader,
+    bucket_usage: UsageCount,
     checkpoint_schedule: CheckpointSchedule,
 }
 
@@ -157,6 +158,7 @@ impl Log {
             cleaner: Cleaner::default(),
             bucket_expiry: BucketExpiry::default(),
             uploader: Uploader::default(),
+            bucket_usage: UsageCount::default(),
             checkpoint_schedule: CheckpointSchedule::default(),
             manifest: ManifestFile::new(),
             copy: None,

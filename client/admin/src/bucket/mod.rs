@@ -3,6 +3,7 @@
 
 mod attach;
 mod status;
+mod topics;
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use corelog::bucket::{
     BucketAction, BucketActivity, BucketIntegrity, BucketOperate, BucketState, BucketStatusReply,
 };
 pub use status::{Bucket, BucketFigures, RestorePoint, ShowBucket};
+pub use topics::{BucketTopic, ListBucketTopics};
 
 use crate::units::{Span, bytes};
 use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input};

@@ -115,6 +115,7 @@ fn check_space_rights(check: &Check<'_>, pause_cleaner: Option<bool>) -> Verdict
 
 fn add_space(sum: &mut SpaceReply, part: SpaceReply) {
     sum.is_cleaner_paused |= part.is_cleaner_paused;
+    sum.lanes_counted += part.lanes_counted;
     sum.directories.iter_mut().zip(part.directories).for_each(|(sum, part)| sum.add(part));
     for new in part.topics {
         match sum.topics.binary_search_by_key(&new.topic, |known| known.topic) {

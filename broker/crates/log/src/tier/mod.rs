@@ -30,11 +30,13 @@ mod restore;
 mod rewind;
 mod scan;
 mod uploader;
+mod usage;
 mod view;
 
 pub use eviction::next_tier_image;
 pub use restore::{LaneRestore, RestoreTarget, RestoredFile};
 pub use uploader::{CutProgress, UploadFailure, UploadHandler, Uploader};
+pub use usage::UsageCount;
 pub use view::LogView;
 
 use crate::read::ReadFailure;

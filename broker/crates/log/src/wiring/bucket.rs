@@ -1,7 +1,10 @@
 //! Lets the bucket's answers reach uploads, retention and reads, and takes the lane's part of a
 //! restore point. `crate::tier` does the work.
 
-use corelog_base::io::time::Now;
+use std::rc::Rc;
+
+use corelog_base::io::time::{Monotonic, Now};
+use corelog_history::usage::Usage;
 use corelog_protocol::ids::PartitionId;
 
 use crate::Log;
@@ -33,6 +36,7 @@ impl Log {
         }
         self.advance_bucket_reads(io.now.monotonic);
         self.advance_bucket_expiry(io.now);
+        self.bucket_usage.advance(io.now.monotonic);
         self.uploads().advance(io);
     }
 
@@ -75,6 +79,11 @@ impl Log {
             upload_failure: self.uploader.failure().cloned(),
             read_failure: self.bucket_reads.failure().cloned(),
         })
+    }
+
+    /// The bytes of each partition in the bucket, up to a minute old. `None` while they are being counted.
+    pub fn bucket_usage(&mut self, now: Monotonic) -> Option<Rc<Usage>> {
+        self.bucket_usage.request(&self.common.config, self.tail.upkeep.tier.as_deref(), now)
     }
 
     /// Uploads the backlog. Returns true once the rest can be uploaded at short notice.

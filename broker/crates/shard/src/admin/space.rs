@@ -2,12 +2,14 @@
 //!
 //! Each shard reports its own lanes. The shard that got the request adds the reports up, see `route`.
 
+use std::collections::BTreeMap;
+
 use corelog_api::{DirectoryReport, ReplicaSize, SpacePage, Volume};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::PARTITIONS_PER_TOPIC_MAX;
 use corelog_controller::Topic;
-use corelog_log::LogSpace;
-use corelog_protocol::ids::{PartitionId, TopicId};
+use corelog_log::{LogSpace, PartitionBytes};
+use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
 use corelog_protocol::message::{
     DirectoryFiles, DirectorySpace, Space, SpaceReply, TOPIC_LIST_MAX, TopicSpace,
 };
@@ -36,7 +38,11 @@ pub(crate) fn page(cx: &Cx<'_>, request: Space) -> SpacePage {
             break;
         }
     }
-    SpacePage { pause_cleaner: request.pause_cleaner, topics: from..end }
+    SpacePage {
+        pause_cleaner: request.pause_cleaner,
+        topics: from..end,
+        in_bucket: request.in_bucket,
+    }
 }
 
 #[derive(Debug, Default)]
@@ -83,6 +89,26 @@ impl DiskSpace {
                 lane.log_mut().pause_cleaning(is_paused);
             }
         }
+
+        let mut counted = BTreeMap::new();
+        if page.in_bucket {
+            for lane in lanes
+                .iter_mut()
+                .filter(|lane| lane.id() != LaneId::METADATA && lane.serves_as_leader())
+            {
+                let id = lane.id();
+                counted
+                    .extend(lane.log_mut().bucket_usage(cx.now.monotonic).map(|usage| (id, usage)));
+            }
+        }
+        let bytes_of = |lane, partition: PartitionId| {
+            if !page.in_bucket {
+                return lanes[lanes.index_of(lane)?].log().partition_bytes(partition);
+            }
+            let live = *counted.get(&lane)?.get(&partition)?;
+            Some(PartitionBytes { live, dead: 0 })
+        };
+
         let topics = cx.view.state().topics().range(page.topics.start..);
         let topics = topics.take_while(|(id, _)| **id < page.topics.end);
         let files = |(volume, measure): (&Volume, &DirectoryMeasure)| DirectoryFiles {
@@ -93,7 +119,8 @@ impl DiskSpace {
             is_cleaner_paused: self.is_cleaner_paused,
             directories: self.directories(cx, lanes),
             files: cx.config.volumes.iter().zip(&self.measures).map(files).collect(),
-            topics: topics.filter_map(|(_, topic)| topic_space(lanes, topic)).collect(),
+            topics: topics.filter_map(|(_, topic)| topic_space(topic, bytes_of)).collect(),
+            lanes_counted: counted.len() as u32,
             topics_next: Some(page.topics.end).filter(|end| *end != NO_TOPIC),
         }
     }
@@ -179,10 +206,13 @@ fn lasting_growth(before: &DirectorySpace, now: &DirectorySpace, is_cleaner_paus
 }
 
 /// `None` if the topic has no data on this shard.
-fn topic_space(lanes: &Lanes, topic: &Topic) -> Option<TopicSpace> {
-    let here = topic.partitions().filter_map(|(partition, assignment)| {
-        lanes[lanes.index_of(assignment.lane)?].log().partition_bytes(partition)
-    });
+fn topic_space(
+    topic: &Topic,
+    bytes_of: impl Fn(LaneId, PartitionId) -> Option<PartitionBytes>,
+) -> Option<TopicSpace> {
+    let here = topic
+        .partitions()
+        .filter_map(|(partition, assignment)| bytes_of(assignment.lane, partition));
     let (live, dead) =
         here.fold((0, 0), |(live, dead), bytes| (live + bytes.live, dead + bytes.dead));
     (live + dead > 0).then_some(TopicSpace { topic: topic.id, live, dead })

@@ -228,7 +228,7 @@ fn tiny_job_of_a_costly_batch_costs_about_one_block() {
     let mut scene = Scene::new(backlog);
 
     // The cleaner would move the batch out of its nearly empty segment.
-    scene.world.call(scene.client, 1, &Space { pause_cleaner: Some(true), topics_from: None });
+    scene.world.call(scene.client, 1, &Space { pause_cleaner: Some(true), ..Space::default() });
     scene.work_for(LEAD_MS - MINUTE_MS);
     let read_before = scene.read_bytes();
     scene.work_for(20 * MINUTE_MS);

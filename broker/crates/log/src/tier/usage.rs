@@ -1,0 +1,60 @@
+//! Counts the lane's bytes in the bucket by partition, when an operator asks for them.
+
+use std::rc::Rc;
+
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_history::Job;
+use corelog_history::usage::{self, Usage};
+
+use crate::format::tier::TierImage;
+use crate::step::LogConfig;
+
+/// A result must outlast the counts of the other lanes, since the operator needs all at once.
+const RESULT_LIFETIME: Nanos = Nanos::from_secs(60);
+
+#[derive(Debug, Default)]
+pub enum UsageCount {
+    #[default]
+    None,
+    Running(Job<Result<Usage, BucketError>>),
+    Done {
+        usage: Rc<Usage>,
+        until: Monotonic,
+    },
+}
+
+impl UsageCount {
+    /// Returns a recent result, or begins a count.
+    pub fn request(
+        &mut self,
+        config: &LogConfig,
+        image: Option<&TierImage>,
+        now: Monotonic,
+    ) -> Option<Rc<Usage>> {
+        let (Some(access), Some(image)) = (&config.bucket, image) else {
+            return Some(Rc::default());
+        };
+        if matches!(self, Self::None) {
+            let count = usage::count(access.bucket.clone(), image.folder(config.lane), image.root);
+            *self = Self::Running(Job::new(count));
+            self.advance(now);
+        }
+        if let Self::Done { usage, .. } = self { Some(Rc::clone(usage)) } else { None }
+    }
+
+    pub fn advance(&mut self, now: Monotonic) {
+        match self {
+            Self::Running(job) => match job.poll() {
+                Some(Ok(usage)) => {
+                    *self = Self::Done { usage: usage.into(), until: now + RESULT_LIFETIME };
+                }
+                // The next request begins again.
+                Some(Err(_)) => *self = Self::None,
+                None => {}
+            },
+            Self::Done { until, .. } if now >= *until => *self = Self::None,
+            Self::Done { .. } | Self::None => {}
+        }
+    }
+}
