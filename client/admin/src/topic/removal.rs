@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
+use corelog::bucket::BucketState;
 use corelog::{CleanupPolicy, Offset, PartitionOffsets, Position, TopicInfo};
 
 use super::{OffsetLookup, Topic};
+use crate::bucket::TakePoint;
 use crate::place::Place;
-use crate::units::counted;
+use crate::units::{Span, counted};
 use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, input, results};
 
 /// A count asks each partition in turn, so it needs more time than one request.
 const COUNT_TIME_MIN: Duration = Duration::from_secs(5);
+/// A deletion may have to free a full disk while the bucket fails, so it waits only this long for its point.
+const POINT_TIME_MAX: Duration = Duration::from_secs(20);
 
 input! {
     /// Delete the oldest records of a topic. The other records keep their offsets.
@@ -141,7 +145,7 @@ impl Change for UnprotectTopic {
 }
 
 input! {
-    /// Delete a topic and its records.
+    /// Delete a topic and its records. With a bucket, take a restore point first, or warn if that fails.
     pub struct DeleteTopic {
         /// Name of the topic.
         pub topic: String,
@@ -152,8 +156,31 @@ impl Operation for DeleteTopic {
     type Output = Deleted;
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
+        let point = self.take_point(session);
         session.admin.delete_topic(&self.topic)?;
+
+        match point {
+            Ok(None) => {}
+            Ok(Some(number)) => session.show_progress(&format!("restore point {number} has the topic")),
+            Err(error) => session.warn(format!(
+                "no restore point was taken first, so a restore may lack the topic's latest records: {error}"
+            )),
+        }
         Ok(Deleted::of(&self.topic))
+    }
+}
+
+impl DeleteTopic {
+    /// Returns the number of the point, or `None` if the cluster has no bucket.
+    fn take_point(&self, session: &Session) -> Result<Option<u64>> {
+        if session.admin.bucket()?.state == BucketState::None {
+            return Ok(None);
+        }
+        // A mistyped name is not worth a point.
+        session.admin.describe_topic(&self.topic)?;
+
+        let ms = POINT_TIME_MAX.min(session.time_left() / 2).as_millis() as u64;
+        Ok(Some(TakePoint { wait: Some(Span { ms }) }.run(session)?.number))
     }
 }
 
