@@ -20,6 +20,9 @@ pub const RECORD_BYTES_MIN: usize = 7;
 /// Maximum number of records in a batch. Limits the offsets that a few compressed bytes can claim.
 pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 20;
 
+/// Maximum number of offsets in a batch without records. A restore skips offsets with such a batch.
+pub const EMPTY_BATCH_OFFSETS_MAX: u32 = 1 << 30;
+
 /// The last epoch of a producer id.
 pub const PRODUCER_EPOCH_MAX: u16 = i16::MAX as u16;
 
@@ -167,7 +170,8 @@ pub struct BatchHeader {
     pub flags: BatchFlags,
     /// Length of the records as stored, compressed or not. Follows from the length of the frame or entry.
     pub records_len: u32,
-    /// Number of offsets that the batch covers, Kafka's last offset delta + 1: 1 to [`RECORDS_PER_BATCH_MAX`].
+    /// Number of offsets that the batch covers, Kafka's last offset delta + 1: 1 to [`RECORDS_PER_BATCH_MAX`],
+    /// or without records to [`EMPTY_BATCH_OFFSETS_MAX`].
     pub offsets: u32,
     /// Number of records. Equals `offsets` in a producer's batch; compaction may lower it, down to 0.
     pub record_count: u32,
@@ -190,6 +194,18 @@ pub fn highest_timestamp(head: &[u8]) -> Option<i64> {
     let header = head.first_chunk::<BATCH_HEADER_BYTES>()?;
     let record_count = u32::from_be_bytes(field(header, 40));
     (record_count > 0).then(|| i64::from_be_bytes(field(header, 18)))
+}
+
+/// Returns a batch without records that covers so many offsets.
+///
+/// # Panics
+/// Unless `offsets` is from 1 to [`EMPTY_BATCH_OFFSETS_MAX`].
+#[must_use]
+pub fn empty_batch(offsets: u32) -> Vec<u8> {
+    assert!((1..=EMPTY_BATCH_OFFSETS_MAX).contains(&offsets));
+    let mut batch = vec![0; BATCH_HEADER_BYTES];
+    BatchHeader { offsets, ..BatchHeader::BLANK }.seal(Compression::None, &mut batch);
+    batch
 }
 
 /// Replaces the producer of a finished batch, and updates its checksum.
@@ -299,7 +315,8 @@ impl BatchHeader {
         if !is_producer_valid {
             return Err(BatchError::Producer);
         }
-        if offsets == 0 || offsets > RECORDS_PER_BATCH_MAX || count > offsets {
+        let offsets_max = if count == 0 { EMPTY_BATCH_OFFSETS_MAX } else { RECORDS_PER_BATCH_MAX };
+        if offsets == 0 || offsets > offsets_max || count > offsets {
             return Err(BatchError::Offsets { count, offsets });
         }
         Ok(header)

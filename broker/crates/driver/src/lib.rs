@@ -45,7 +45,9 @@ pub use process::{audit, fatal, monitor};
 /// Makes the data directories of a new broker from a bucket.
 pub mod restore {
     pub use corelog_history::point::{ListedPoint, PointId};
-    pub use corelog_restore::{Mended, Mode, PointChoice, Progress, Restored, describe_defects};
+    pub use corelog_restore::{
+        DEFECTS_MAX, Gaps, Mended, Mode, PointChoice, Progress, Restored, describe_defects,
+    };
 
-    pub use crate::disk::restore::{Restore, list_points};
+    pub use crate::disk::restore::{REPORT_FILE, Restore, list_points};
 }

@@ -34,6 +34,7 @@ pub mod probe;
 mod repack;
 mod rewind;
 mod root;
+mod salvage;
 mod semaphore;
 mod upload;
 pub mod usage;

@@ -1,16 +1,15 @@
 //! Finds the restore point that a request means.
 
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
+use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
 use corelog_controller::State;
 use corelog_controller::bucket::BucketRecord;
 use corelog_history::Bucket;
 use corelog_history::point::{self, ListedPoint, PointId, RestorePoint};
+use corelog_log::{LaneRestore, RestoreTarget};
 
 use crate::{Request, RestoreError};
-
-/// The owner of a bucket counts as running while its newest point is younger than this, in ms, or than three intervals.
-const SILENCE_MS_MIN: u64 = 15 * 60_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PointChoice {
@@ -20,20 +19,23 @@ pub enum PointChoice {
     Exactly(PointId),
 }
 
-/// A point whose metadata fits it.
+/// A point whose metadata fits it, and whose lanes can be restored.
 #[derive(Debug)]
 pub struct Chosen {
     pub point: RestorePoint,
     pub metadata: State,
     pub record: BucketRecord,
+    pub lanes: Vec<LaneRestore>,
     /// The newest point of the bucket, whichever was chosen.
-    pub newest: ListedPoint,
+    pub newest: PointId,
+    /// The later points that the request means too, and that are unusable. The newest comes first.
+    pub passed_over: Vec<(PointId, BucketError)>,
 }
 
-/// An unreadable point is an error, and never passed over: the operator decides what to give up.
+/// An unusable point is passed over only if the request accepts a loss.
 pub async fn choose(bucket: &Bucket, request: &Request) -> Result<Chosen, RestoreError> {
     let listed = point::list(bucket).await?;
-    let newest = *listed.last().ok_or(RestoreError::NoPoints)?;
+    let newest = listed.last().ok_or(RestoreError::NoPoints)?.id;
     let candidates = match request.point {
         PointChoice::Newest => &listed[..],
         PointChoice::NotAfter(time) => &listed[..count_not_after(bucket, &listed, time).await?],
@@ -46,13 +48,20 @@ pub async fn choose(bucket: &Bucket, request: &Request) -> Result<Chosen, Restor
         return Err(RestoreError::NoSuchPoint);
     }
 
-    for candidate in candidates.iter().rev() {
-        let chosen = read(bucket, candidate.id, newest).await?;
-        if request.topic.as_ref().is_none_or(|topic| chosen.metadata.topic(topic).is_some()) {
-            return Ok(chosen);
+    let mut passed_over = Vec::new();
+    for &ListedPoint { id, .. } in candidates.iter().rev() {
+        match read(bucket, request, id).await {
+            Ok(Some(chosen)) => return Ok(Chosen { newest, passed_over, ..chosen }),
+            Ok(None) => {}
+            Err(error) if error.kind == BucketErrorKind::Unavailable => return Err(error.into()),
+            Err(cause) if request.accepts_loss => passed_over.push((id, cause)),
+            Err(cause) => return Err(RestoreError::UnusablePoint { point: id, cause }),
         }
     }
-    Err(RestoreError::NoSuchTopic(request.topic.clone().unwrap_or_default()))
+    Err(match passed_over.into_iter().next() {
+        Some((point, cause)) => RestoreError::NoUsablePoint { point, cause },
+        None => RestoreError::NoSuchTopic(request.topic.clone().unwrap_or_default()),
+    })
 }
 
 /// Bisects by the times in the points. Those of a listing change when a bucket is copied.
@@ -60,11 +69,11 @@ async fn count_not_after(
     bucket: &Bucket,
     listed: &[ListedPoint],
     time: Wall,
-) -> Result<usize, RestoreError> {
+) -> Result<usize, BucketError> {
     let (mut low, mut high) = (0, listed.len());
     while low < high {
         let middle = low.midpoint(high);
-        if read_point(bucket, listed[middle].id).await?.time <= time {
+        if last_time(bucket, &listed[low..=middle]).await? <= Some(time) {
             low = middle + 1;
         } else {
             high = middle;
@@ -73,49 +82,45 @@ async fn count_not_after(
     Ok(low)
 }
 
-async fn read_point(bucket: &Bucket, id: PointId) -> Result<RestorePoint, RestoreError> {
-    point::read(bucket, id).await.map_err(|error| match error.kind {
-        BucketErrorKind::Damaged => RestoreError::UnreadablePoint(id),
-        _ => error.into(),
-    })
-}
-
-async fn read(bucket: &Bucket, id: PointId, newest: ListedPoint) -> Result<Chosen, RestoreError> {
-    let point = read_point(bucket, id).await?;
-    let metadata =
-        State::from_image(&point.metadata).map_err(|_| RestoreError::UnreadablePoint(id))?;
-
-    let lanes = || point.lanes.iter().map(|lane| lane.folder.lane);
-    let has_known_lanes =
-        lanes().is_sorted_by(|a, b| a < b) && lanes().all(|lane| metadata.lane(lane).is_some());
-    let record = metadata
-        .bucket()
-        .filter(|_| has_known_lanes)
-        .ok_or(RestoreError::UnreadablePoint(id))?
-        .clone();
-    Ok(Chosen { point, metadata, record, newest })
-}
-
-/// Refuses a bucket whose owner seems to run.
-pub async fn check_owner_is_gone(
-    bucket: &Bucket,
-    chosen: &Chosen,
-    now: Wall,
-) -> Result<(), RestoreError> {
-    // The owner may have changed its interval since the chosen point.
-    let interval_ms = match read(bucket, chosen.newest.id, chosen.newest).await {
-        Ok(newest) => newest.record.settings.point_interval_ms,
-        Err(RestoreError::Bucket(
-            error @ BucketError { kind: BucketErrorKind::Unavailable, .. },
-        )) => {
-            return Err(error.into());
+/// The time of the last readable point.
+async fn last_time(bucket: &Bucket, listed: &[ListedPoint]) -> Result<Option<Wall>, BucketError> {
+    for candidate in listed.iter().rev() {
+        match point::read(bucket, candidate.id).await {
+            Ok(point) => return Ok(Some(point.time)),
+            Err(error) if error.kind == BucketErrorKind::Unavailable => return Err(error),
+            Err(_) => {}
         }
-        Err(_) => chosen.record.settings.point_interval_ms,
-    };
-
-    let age_ms = u64::try_from(now.0.saturating_sub(chosen.newest.written_at.0)).unwrap_or(0);
-    if age_ms < SILENCE_MS_MIN.max(3 * interval_ms) {
-        return Err(RestoreError::OwnerSeemsAlive { age_seconds: age_ms / 1_000 });
     }
-    Ok(())
+    Ok(None)
+}
+
+/// `None` if the point lacks the request's topic.
+async fn read(
+    bucket: &Bucket,
+    request: &Request,
+    id: PointId,
+) -> Result<Option<Chosen>, BucketError> {
+    let damaged = || BucketError::damaged(&id.name());
+    let point = point::read(bucket, id).await?;
+    let metadata = State::from_image(&point.metadata).map_err(|_| damaged())?;
+    if request.topic.as_ref().is_some_and(|topic| metadata.topic(topic).is_none()) {
+        return Ok(None);
+    }
+
+    let ids = || point.lanes.iter().map(|lane| lane.folder.lane);
+    let has_known_lanes =
+        ids().is_sorted_by(|a, b| a < b) && ids().all(|lane| metadata.lane(lane).is_some());
+    let record = metadata.bucket().filter(|_| has_known_lanes).ok_or_else(damaged)?.clone();
+
+    let target = RestoreTarget {
+        cluster: request.cluster,
+        incarnation: request.incarnation,
+        time: point.time,
+    };
+    let mut random = Random::new(request.seed);
+    let mut lanes = Vec::new();
+    for lane in &point.lanes {
+        lanes.push(LaneRestore::load(bucket, lane, target, Random::new(random.next_u64())).await?);
+    }
+    Ok(Some(Chosen { point, metadata, record, lanes, newest: id, passed_over: Vec::new() }))
 }

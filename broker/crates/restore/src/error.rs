@@ -6,8 +6,8 @@ use corelog_history::inspection::Defect;
 use corelog_history::point::PointId;
 use corelog_protocol::ids::PartitionId;
 
-/// Defects that a text names.
-const DEFECTS_MAX: usize = 20;
+/// Defects that a text for the terminal names, and ranges of each.
+pub const DEFECTS_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RestoreError {
@@ -20,21 +20,22 @@ pub enum RestoreError {
     #[error("No such restore point has the topic {0}: check its name, or choose another point.")]
     NoSuchTopic(String),
     #[error(
-        "Restore point {0} is damaged, or of a later release: upgrade corelogd, or choose another one with --point."
+        "Restore point {point} is unusable: {cause}. Upgrade corelogd if the point is of a later release, or put that \
+         object back. Otherwise --accept-lost-objects takes the newest usable point."
     )]
-    UnreadablePoint(PointId),
+    UnusablePoint { point: PointId, cause: BucketError },
     #[error(
-        "The bucket's newest restore point is only {age_seconds} s old, so its cluster may still run. For a drill or \
-         for one topic, add --read-only. If that cluster is gone, add --take-over: it loses the bucket for good."
+        "No such restore point is usable. The newest is {point}: {cause}. Put that object back, or choose another \
+         point of --list."
     )]
-    OwnerSeemsAlive { age_seconds: u64 },
+    NoUsablePoint { point: PointId, cause: BucketError },
     #[error(
         "Another cluster has just claimed the bucket: find out which one, before you run this again."
     )]
     ClaimLost,
     #[error(
-        "Restore point {point} lacks objects:\n{list}\nPut them back, choose another point with --point, or give \
-         their records up with --accept-lost-objects."
+        "Restore point {point} lacks objects:\n{list}\nPut them back if you can. Otherwise --accept-lost-objects \
+         restores all that is intact."
     )]
     Defects { point: PointId, list: String },
     #[error(
@@ -45,34 +46,38 @@ pub enum RestoreError {
     Write(String),
 }
 
-/// One line for each of the first defects, with the records that it has lost.
-pub fn describe_defects(defects: &[Defect], metadata: &State) -> String {
+/// One line for each of the first `count_max` defects, with as many of the ranges that it has lost.
+pub fn describe_defects(defects: &[Defect], metadata: &State, count_max: usize) -> String {
     let mut lines = Vec::new();
-    for defect in defects.iter().take(DEFECTS_MAX) {
+    for defect in defects.iter().take(count_max) {
         let mut records = Vec::new();
-        for (partition, offsets) in &defect.offsets {
-            let Some(topic) = metadata.topic_of(*partition) else { continue };
-            let index = topic.index_of(*partition).unwrap_or_default();
-            records.push(format!(
-                "{}/{index} from offset {} to before {}",
-                topic.name, offsets.start, offsets.end
-            ));
+        for (partition, offsets) in defect.offsets.iter().take(count_max) {
+            let own = partition.without_queue_state();
+            let Some(topic) = metadata.topic_of(own) else { continue };
+            let name = format!("{}/{}", topic.name, topic.index_of(own).unwrap_or_default());
+            records.push(if own == *partition {
+                format!("{name} from offset {} to before {}", offsets.start, offsets.end)
+            } else {
+                format!("state of the queues on {name}")
+            });
         }
-        if defect.partition_count > defect.offsets.len() {
-            records
-                .push(format!("{} more partitions", defect.partition_count - defect.offsets.len()));
+        let named_count = defect.offsets.len().min(count_max);
+        if defect.partition_count > named_count {
+            records.push(format!("{} more partitions", defect.partition_count - named_count));
         }
 
-        let records = if records.is_empty() {
-            String::new()
+        let records = if defect.offsets.is_empty() {
+            ", an index that a broker rebuilds from the packs once it owns the bucket".into()
+        } else if records.is_empty() {
+            ", with deleted topics".into()
         } else {
             format!(", with {}", records.join(", "))
         };
         lines.push(format!("  lane {}: {}{records}", defect.lane, defect.error));
     }
 
-    if defects.len() > DEFECTS_MAX {
-        lines.push(format!("  and {} more", defects.len() - DEFECTS_MAX));
+    if defects.len() > count_max {
+        lines.push(format!("  and {} more", defects.len() - count_max));
     }
     lines.join("\n")
 }

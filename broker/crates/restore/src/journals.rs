@@ -1,10 +1,11 @@
 //! Mends the journals of groups and transactions, whose clients may have outlived the old cluster.
 //!
-//! Those clients know of a future that the point lacks. So the restore replays each journal, and appends to it:
+//! Those clients know of a future that the point lacks. So a restore, and `corelogd recover` too, replays each
+//! journal and appends to it:
 //!
 //! - Each transactional id fences its producer, which could otherwise commit the half of a transaction that the point has.
 //! - Each group loses its members, which could otherwise commit offsets that new records will get.
-//! - A committed offset behind its partition's end goes back to that end. The lanes are not cut at the same instant.
+//! - A committed offset at or behind its partition's end moves to the first new record. The lanes do not end at the same instant.
 //!
 //! A queue needs nothing: its state lies in the lane of its records.
 
@@ -17,13 +18,13 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::State;
 use corelog_coordinator::journal::{Journal, JournalRecord, decode_batch};
 use corelog_coordinator::{group, transaction};
-use corelog_log::{LaneRestore, PartitionBounds};
+use corelog_log::PartitionBounds;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
 
-use crate::RestoreError;
+use crate::{Gaps, NewBatch, RestoreError};
 
 /// Size of an appended batch. The longest record fits.
 const BATCH_BYTES_MAX: usize = 32 << 10;
@@ -41,6 +42,7 @@ pub struct Mended {
 pub struct Journals<'a> {
     metadata: &'a State,
     partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
+    gaps: Gaps,
     now: Wall,
     stored: Ledger,
     /// The replayed coordinator of each journal partition in the lane that is being copied.
@@ -51,18 +53,24 @@ pub struct Journals<'a> {
 }
 
 impl<'a> Journals<'a> {
+    /// `partitions` has the bounds before the gaps. Offsets in a partition that it lacks stay as they are.
     pub fn new(
         metadata: &'a State,
         partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
+        gaps: Gaps,
         now: Wall,
     ) -> Self {
         let (groups, transactions, unreadable, mended) = Default::default();
         let stored = Ledger::new(u32::MAX as usize);
-        Self { metadata, partitions, now, stored, groups, transactions, unreadable, mended }
+        Self { metadata, partitions, gaps, now, stored, groups, transactions, unreadable, mended }
     }
 
     /// Takes any batch of a lane, in the order of the log.
     pub fn replay(&mut self, header: &EntryHeader, body: &[u8]) {
+        // The broker's own replay skips lost records too.
+        if header.is_lost(body) {
+            return;
+        }
         let partition = header.partition;
         let Some(topic) = self.metadata.topic_of(partition) else { return };
         let log_start =
@@ -87,21 +95,29 @@ impl<'a> Journals<'a> {
         }
     }
 
-    /// Appends to the journals that were replayed since the last call. They are those of this lane.
-    pub fn mend(&mut self, lane: &mut LaneRestore) -> Result<(), RestoreError> {
+    /// Returns the batches for the journals that were replayed since the last call.
+    ///
+    /// # Errors
+    /// A record had an unknown format.
+    pub fn mend(&mut self) -> Result<Vec<NewBatch>, RestoreError> {
         if let Some(partition) = self.unreadable {
             return Err(RestoreError::UnknownRecord(partition));
         }
         let end_of = |partition| {
             self.partitions.get(&partition).map_or(Offset(0), |bounds| bounds.next_offset)
         };
+        let gap_of = |partition| {
+            let end = self.partitions.get(&partition)?.next_offset;
+            Some(end..end.advance(self.gaps.offsets_in(self.metadata.topic_of(partition)?)))
+        };
 
+        let mut batches = Vec::new();
         for (partition, mut home) in std::mem::take(&mut self.groups) {
             let mut journal = Journal::default();
             journal.start_at(end_of(partition));
             self.mended.offsets_cut_back +=
-                home.mend_restored(self.metadata, self.now, &mut journal, end_of);
-            append(lane, partition, journal, self.now);
+                home.mend_restored(self.metadata, self.now, &mut journal, gap_of);
+            append(&mut batches, partition, end_of(partition), journal, self.now);
         }
 
         for (partition, home) in std::mem::take(&mut self.transactions) {
@@ -112,9 +128,9 @@ impl<'a> Journals<'a> {
             journal.start_at(end_of(partition));
             self.mended.fenced_ids += home.id_count();
             self.mended.open_transactions += home.fence_restored(&mut journal);
-            append(lane, partition, journal, self.now);
+            append(&mut batches, partition, end_of(partition), journal, self.now);
         }
-        Ok(())
+        Ok(batches)
     }
 
     pub fn mended(&self) -> Mended {
@@ -137,8 +153,9 @@ fn each_record<R: JournalRecord>(
 }
 
 fn append(
-    lane: &mut LaneRestore,
+    batches: &mut Vec<NewBatch>,
     partition: PartitionId,
+    mut end: Offset,
     mut journal: Journal<impl JournalRecord>,
     now: Wall,
 ) {
@@ -146,7 +163,9 @@ fn append(
         let mut batch = journal.next_batch(now, BATCH_BYTES_MAX);
         assert!(batch.record_count() > 0, "each record fits a batch");
 
-        let base_offset = lane.append(partition, batch.record_count(), batch.finish().to_vec());
-        journal.on_appended(&batch, base_offset);
+        let offsets = batch.record_count();
+        batches.push(NewBatch { partition, offsets, body: batch.finish().to_vec() });
+        journal.on_appended(&batch, end);
+        end = end.advance(offsets.into());
     }
 }

@@ -1,28 +1,29 @@
 //! Makes the segments and the metadata of a single broker from a restore point.
 //!
 //! ```text
-//! claim the bucket ─ choose a point ─ look up its objects ─ copy each lane's backup ─ mend its journals ─ metadata
+//! [trial ─ claim] ─ choose a point ─ look up its objects ─ copy each lane's backup ─ gaps ─ mend its journals
 //! ```
 //! This crate does no I/O. [`restore`] gives orders through a [`Bucket`], and its files to an [`Output`]. The driver runs
 //! it for `corelogd restore`, and the simulator for its checks.
 //!
 //! `choice.rs` finds the point, and `journals.rs` says what the restore changes in groups and transactions.
+//! `gaps.rs` keeps offsets from being used twice. `corelogd recover` uses these two as well.
 //! `log/src/tier/restore.rs` lays out the segments.
 
 #![forbid(unsafe_code)]
 
 mod choice;
 mod error;
+mod gaps;
 mod journals;
 mod memory;
 
 use std::collections::BTreeMap;
 
 pub use choice::PointChoice;
-use choice::{Chosen, check_owner_is_gone, choose};
+use choice::{Chosen, choose};
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::disk::DirectoryId;
-use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
 use corelog_controller::{LaneReplica, State, TopicChanges};
 use corelog_history::Bucket;
@@ -30,24 +31,28 @@ use corelog_history::claim::{self, Claim};
 use corelog_history::inspection::{Defect, find_defects};
 use corelog_history::point::PointId;
 pub use corelog_log::RestoredFile;
-use corelog_log::{LaneRestore, PartitionBounds, RestoreTarget};
+use corelog_log::{LaneRestore, PartitionBounds};
 use corelog_protocol::entry::EntryHeader;
-use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, LaneId, PartitionId};
-pub use error::{RestoreError, describe_defects};
-use journals::Journals;
-pub use journals::Mended;
-use memory::HeapMemory;
+use corelog_protocol::ids::{
+    BrokerId, ClusterId, Incarnation, LaneId, Offset, PartitionId, Position,
+};
+pub use error::{DEFECTS_MAX, RestoreError, describe_defects};
+pub use gaps::{Gaps, NewBatch};
+pub use journals::{Journals, Mended};
+pub use memory::HeapMemory;
 
 #[derive(Clone, Debug)]
 pub struct Request {
     pub url: Box<str>,
     pub point: PointChoice,
     /// The point must have this topic. Its retention is lifted, so that no record expires before it is copied.
+    /// Losses in other topics need no consent.
     pub topic: Option<String>,
     pub mode: Mode,
-    /// Goes on although objects of the history are missing. A missing state, root or needed object of the backup still
-    /// fails the restore, before its claim.
+    /// Restores all that is intact, from the newest usable point. Otherwise any loss fails the restore, before its claim.
     pub accepts_loss: bool,
+    /// Leaves no gaps. A read-only restore never does, since the clients of the old cluster do not come to it.
+    pub reuses_offsets: bool,
     /// The new cluster, and its only broker. That broker has the number 1, and its metadata in directory 0.
     pub cluster: ClusterId,
     pub incarnation: Incarnation,
@@ -57,12 +62,31 @@ pub struct Request {
     pub seed: u64,
 }
 
+impl Request {
+    /// A drill with the newest point. A caller that keeps the files must still choose the ids and the seed.
+    pub fn read_only(url: &str, now: Wall) -> Self {
+        Self {
+            url: url.into(),
+            point: PointChoice::Newest,
+            topic: None,
+            mode: Mode::ReadOnly,
+            accepts_loss: false,
+            reuses_offsets: false,
+            cluster: ClusterId(0),
+            incarnation: Incarnation(0),
+            directory_count: 1,
+            now,
+            seed: 0,
+        }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
     /// Neither the restore nor its broker writes to the bucket.
     ReadOnly,
-    /// The new cluster owns the bucket. `takes_over`: also if the former owner seems to run.
-    Owner { takes_over: bool },
+    /// The new cluster owns the bucket, and its former owner loses it for good.
+    TakeOver,
 }
 
 /// Takes the results of a restore while it runs.
@@ -87,6 +111,8 @@ impl Output for Trial {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
+    /// The backup is read once before the claim, without a copy.
+    Trying,
     Claimed {
         generation: u64,
     },
@@ -110,11 +136,40 @@ pub struct Restored {
     pub time: Wall,
     /// The metadata for the broker's first start, as `corelogd recover` leaves it.
     pub metadata: State,
-    /// The partitions at the point. One that is left out is empty.
+    /// The partitions at the point, without their gaps.
     pub partitions: BTreeMap<PartitionId, PartitionBounds>,
     pub mended: Mended,
-    /// The missing objects that [`Request::accepts_loss`] has let pass.
+    pub gaps: Gaps,
+    /// The later points that were unusable, the newest first.
+    pub passed_over: Vec<(PointId, BucketError)>,
+    /// The objects that are missing or damaged, with their lost records. Packs of the history are only looked up.
     pub defects: Vec<Defect>,
+}
+
+/// The newest usable point of a bucket, for a comparison with surviving disks.
+#[derive(Debug)]
+pub struct NewestPoint {
+    pub id: PointId,
+    pub time: Wall,
+    /// The end of each lane that has had records.
+    pub cuts: Vec<(LaneId, Position)>,
+}
+
+/// Changes nothing. `None` if the bucket has no usable point.
+///
+/// # Errors
+/// The bucket fails.
+pub async fn newest_point(bucket: &Bucket, url: &str) -> Result<Option<NewestPoint>, BucketError> {
+    let request = Request { accepts_loss: true, ..Request::read_only(url, Wall(0)) };
+    let Chosen { point, mut lanes, .. } = match choose(&bucket.at(url), &request).await {
+        Ok(chosen) => chosen,
+        Err(RestoreError::Bucket(error)) => return Err(error),
+        Err(_) => return Ok(None),
+    };
+
+    lanes.retain(|lane| lane.partitions().any(|(_, bounds)| bounds.next_offset > Offset(0)));
+    let cuts = lanes.iter().map(|lane| (lane.lane(), lane.cut())).collect();
+    Ok(Some(NewestPoint { id: point.id, time: point.time, cuts }))
 }
 
 /// Runs a whole restore. It can be repeated after any failure, once the files of the earlier attempt are removed.
@@ -128,92 +183,91 @@ pub async fn restore(
 ) -> Result<Restored, RestoreError> {
     assert!(request.directory_count > 0);
     let bucket = &bucket.at(&request.url);
-    let mut random = Random::new(request.seed);
 
-    // A mistake in the request must not cost the former owner its bucket. Nor must a missing object.
-    // So the point is chosen and checked before the claim too. Only the second choice counts:
-    // the former owner deletes no objects once it has seen the claim.
-    let mut chosen = choose(bucket, request).await?;
+    // Neither a mistake in the request nor a damaged object must cost the former owner its bucket.
+    // So a trial reads everything before the claim. Only the second choice counts: the former owner
+    // deletes no objects once it has seen the claim.
     let mut generation = None;
-    if let Mode::Owner { takes_over } = request.mode {
-        if !takes_over {
-            check_owner_is_gone(bucket, &chosen, request.now).await?;
-        }
-        // Only a trial shows whether the restore needs one of the objects whose loss is accepted.
-        let defects = check_objects(bucket, request, &chosen).await?;
-        if !defects.is_empty() {
-            copy_point(bucket, request, &chosen, None, &mut random, &mut Trial).await?;
-        }
+    if request.mode == Mode::TakeOver {
+        let chosen = choose(bucket, request).await?;
+        let (newest, founder) = (chosen.newest, chosen.record.founder);
+        output.on_progress(Progress::Trying);
+        copy_point(bucket, request, chosen, None, &mut Trial).await?;
 
-        let claimed = claim_next(bucket, request, &chosen, random.next_u64()).await?;
+        let claimed = claim_next(bucket, request, newest, founder).await?;
         output.on_progress(Progress::Claimed { generation: claimed });
         generation = Some(claimed);
-        chosen = choose(bucket, request).await?;
     }
-    copy_point(bucket, request, &chosen, generation, &mut random, output).await
+    copy_point(bucket, request, choose(bucket, request).await?, generation, output).await
 }
 
 /// `generation`: that of the new cluster's claim, if it has one.
 async fn copy_point(
     bucket: &Bucket,
     request: &Request,
-    chosen: &Chosen,
+    chosen: Chosen,
     generation: Option<u64>,
-    random: &mut Random,
     output: &mut impl Output,
 ) -> Result<Restored, RestoreError> {
     let (point, time) = (chosen.point.id, chosen.point.time);
     output.on_progress(Progress::Chosen { point, time });
 
-    let defects = check_objects(bucket, request, chosen).await?;
+    let mut defects = find_defects(bucket, &chosen.point).await?;
+    defects.retain(|defect| !chosen.record.inspections.accepted.contains(&defect.object.nonce));
 
     // A group's offsets may lie in any lane, so all ends must be known before the first journal is mended.
-    let target = RestoreTarget { cluster: request.cluster, incarnation: request.incarnation, time };
-    let mut lanes = Vec::new();
-    for lane in &chosen.point.lanes {
-        let loaded =
-            LaneRestore::load(bucket, lane, target, Random::new(random.next_u64())).await?;
-        lanes.push((lane.folder.lane, loaded));
-    }
-    let partitions: BTreeMap<_, _> = lanes.iter().flat_map(|(_, lane)| lane.partitions()).collect();
-
     let metadata = new_metadata(request, &chosen.metadata, generation);
-    let mended =
-        copy_lanes(lanes, request, Journals::new(&metadata, &partitions, request.now), output)
-            .await?;
-    Ok(Restored { point, time, metadata, partitions, mended, defects })
+    let all = metadata.topics().values().flat_map(|topic| topic.partitions());
+    let mut partitions: BTreeMap<_, _> =
+        all.map(|(id, _)| (id, PartitionBounds::default())).collect();
+    partitions.extend(chosen.lanes.iter().flat_map(LaneRestore::partitions));
+
+    // Each generation since the point may be that of a restore, whose new offsets clients have seen too.
+    let claimed = generation.filter(|_| !request.reuses_offsets);
+    let gaps = Gaps::new(&metadata, claimed.map_or(0, |own| own.saturating_sub(point.generation)));
+
+    let mut journals = Journals::new(&metadata, &partitions, gaps, request.now);
+    let gaps_of = |lane| gaps.batches(&metadata, lane);
+    let losses = copy_lanes(chosen.lanes, request, &mut journals, gaps_of, output).await?;
+    let mended = journals.mended();
+
+    // The copy knows exactly which records of an object are lost.
+    defects.retain(|defect| losses.iter().all(|loss| loss.object != defect.object));
+    defects.extend(losses);
+    if !request.accepts_loss && defects.iter().any(|defect| concerns(request, defect, &metadata)) {
+        let list = describe_defects(&defects, &metadata, DEFECTS_MAX);
+        return Err(RestoreError::Defects { point, list });
+    }
+
+    let passed_over = chosen.passed_over;
+    Ok(Restored { point, time, metadata, partitions, mended, gaps, passed_over, defects })
 }
 
 /// Returns the claimed generation.
 async fn claim_next(
     bucket: &Bucket,
     request: &Request,
-    chosen: &Chosen,
-    attempt: u64,
+    newest: PointId,
+    founder: ClusterId,
 ) -> Result<u64, RestoreError> {
-    let newest = claim::newest_generation(bucket).await?.max(chosen.newest.id.generation);
+    let newest = claim::newest_generation(bucket).await?.max(newest.generation);
     let generation = newest.checked_add(1).ok_or_else(|| BucketError::damaged("claims"))?;
 
-    let claim =
-        Claim { generation, owner: request.cluster, founder: chosen.record.founder, attempt };
+    let claim = Claim { generation, owner: request.cluster, founder, attempt: request.seed };
     if claim.create(bucket).await? { Ok(generation) } else { Err(RestoreError::ClaimLost) }
 }
 
-/// Returns the defects that the request accepts.
-async fn check_objects(
-    bucket: &Bucket,
-    request: &Request,
-    chosen: &Chosen,
-) -> Result<Vec<Defect>, RestoreError> {
-    let mut defects = find_defects(bucket, &chosen.point).await?;
-    defects.retain(|defect| !chosen.record.inspections.accepted.contains(&defect.object.nonce));
-    if defects.is_empty() || request.accepts_loss {
-        return Ok(defects);
+/// Whether a defect may cost records that the request asks for.
+fn concerns(request: &Request, defect: &Defect, metadata: &State) -> bool {
+    let Some(topic) = request.topic.as_ref().and_then(|name| metadata.topic(name)) else {
+        return true;
+    };
+    let is_listed_fully =
+        !defect.offsets.is_empty() && defect.offsets.len() >= defect.partition_count;
+    if !is_listed_fully {
+        return topic.partitions().any(|(_, place)| place.lane == defect.lane);
     }
-    Err(RestoreError::Defects {
-        point: chosen.point.id,
-        list: describe_defects(&defects, &chosen.metadata),
-    })
+    defect.offsets.iter().any(|(id, _)| topic.index_of(id.without_queue_state()).is_some())
 }
 
 fn directory_of(lane: LaneId, request: &Request) -> DirectoryId {
@@ -237,19 +291,22 @@ fn new_metadata(request: &Request, old: &State, generation: Option<u64>) -> Stat
     metadata
 }
 
+/// Returns the losses in the backups.
 async fn copy_lanes(
-    lanes: Vec<(LaneId, LaneRestore)>,
+    lanes: Vec<LaneRestore>,
     request: &Request,
-    mut journals: Journals<'_>,
+    journals: &mut Journals<'_>,
+    gaps_of: impl Fn(LaneId) -> Vec<NewBatch>,
     output: &mut impl Output,
-) -> Result<Mended, RestoreError> {
+) -> Result<Vec<Defect>, RestoreError> {
     let lane_count = lanes.len();
-    let bytes_max = lanes.iter().map(|(_, lane)| lane.backup_bytes()).fold(0, u64::saturating_add);
+    let bytes_max = lanes.iter().map(LaneRestore::backup_bytes).fold(0, u64::saturating_add);
     let mut memory = HeapMemory::default();
     let mut bytes_before = 0_u64;
+    let mut losses = Vec::new();
 
-    for (done, (id, mut lane)) in lanes.into_iter().enumerate() {
-        let directory = directory_of(id, request);
+    for (done, mut lane) in lanes.into_iter().enumerate() {
+        let directory = directory_of(lane.lane(), request);
         let bytes_after = bytes_before.saturating_add(lane.backup_bytes());
 
         let mut bytes = bytes_before;
@@ -262,7 +319,10 @@ async fn copy_lanes(
         let on_batch = |header: &EntryHeader, body: &[u8]| journals.replay(header, body);
         lane.copy(&mut memory, on_batch, on_file).await?;
 
-        journals.mend(&mut lane)?;
+        losses.extend_from_slice(lane.losses());
+        for batch in gaps_of(lane.lane()).into_iter().chain(journals.mend()?) {
+            lane.append(batch.partition, batch.offsets, batch.body);
+        }
         output.write(directory, lane.finish(&mut memory)).map_err(RestoreError::Write)?;
         output.on_progress(Progress::Copied {
             lanes: done + 1,
@@ -272,5 +332,5 @@ async fn copy_lanes(
         });
         bytes_before = bytes_after;
     }
-    Ok(journals.mended())
+    Ok(losses)
 }

@@ -7,7 +7,8 @@ use bytesize::ByteSize;
 use corelog_base::io::time::Wall;
 use corelog_broker::StartError;
 use corelog_broker::restore::{
-    Mended, Mode, PointChoice, Progress, Restore, Restored, describe_defects, list_points,
+    DEFECTS_MAX, Gaps, Mended, Mode, PointChoice, Progress, REPORT_FILE, Restore, Restored,
+    describe_defects, list_points,
 };
 use corelog_controller::topic::{Topic, is_internal_name};
 
@@ -19,6 +20,7 @@ const PARTITIONS_MAX: usize = 12;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("mode").required(true).args(["read_only", "take_over", "list"]))]
 pub struct RestoreArguments {
     /// The bucket, such as s3://company/corelog or file:///mnt/archive. Credentials come from the environment.
     url: String,
@@ -37,12 +39,15 @@ pub struct RestoreArguments {
     /// Chooses the last point that has this topic, and lifts the topic's retention.
     #[arg(long, value_name = "NAME", requires = "read_only")]
     topic: Option<String>,
-    /// Takes the bucket although its cluster has made a point within the last 15 minutes. That cluster stops uploading.
+    /// After a disaster: the new broker owns the bucket. A cluster that still uses it loses it for good.
     #[arg(long, conflicts_with = "read_only")]
     take_over: bool,
-    /// Goes on although objects with old records are missing.
+    /// Restores all that is intact, from the newest usable point, and names the rest.
     #[arg(long)]
     accept_lost_objects: bool,
+    /// Gives new records the offsets of lost ones. Consumers that keep their own position then skip records.
+    #[arg(long)]
+    reuse_offsets: bool,
 }
 
 fn parse_point(text: &str) -> Result<PointChoice, &'static str> {
@@ -58,7 +63,7 @@ fn parse_point(text: &str) -> Result<PointChoice, &'static str> {
     Ok(PointChoice::NotAfter(Wall(time.as_millis() as i64)))
 }
 
-fn format_time(time: Wall) -> String {
+pub fn format_time(time: Wall) -> String {
     /// The last time that the format has, in the year 9999.
     const MS_MAX: i64 = 253_402_300_799_999;
     let time = SystemTime::UNIX_EPOCH + Duration::from_millis(time.0.clamp(0, MS_MAX) as u64);
@@ -80,15 +85,13 @@ pub fn restore(arguments: &RestoreArguments) -> Result<(), StartError> {
         directories: arguments.data.clone(),
         point: arguments.point.unwrap_or(PointChoice::Newest),
         topic: arguments.topic.clone(),
-        mode: if arguments.read_only {
-            Mode::ReadOnly
-        } else {
-            Mode::Owner { takes_over: arguments.take_over }
-        },
+        mode: if arguments.read_only { Mode::ReadOnly } else { Mode::TakeOver },
         accepts_loss: arguments.accept_lost_objects,
+        reuses_offsets: arguments.reuse_offsets,
     };
     let mut shown_at = Instant::now();
     let restored = restore.run(|progress| match progress {
+        Progress::Trying => eprintln!("Checking the point before the claim."),
         Progress::Claimed { generation } => {
             eprintln!("Claimed the bucket, as generation {generation}. Its former owner stops uploading and deleting.");
         }
@@ -102,6 +105,9 @@ pub fn restore(arguments: &RestoreArguments) -> Result<(), StartError> {
     })?;
 
     say(&report(&restored, restore.topic.as_deref()));
+    if let Some(holder) = restore.directories.first() {
+        say(&format!("{} has all ends and losses.", holder.join(REPORT_FILE).display()));
+    }
     say(&next_steps(&restore, &restored));
     Ok(())
 }
@@ -132,16 +138,36 @@ fn report(restored: &Restored, only: Option<&str>) -> String {
         ));
     }
 
-    let Mended { fenced_ids, open_transactions, offsets_cut_back } = restored.mended;
-    lines.push(format!(
-        "\nOpen transactions that abort: {open_transactions}. Fenced transactional ids: {fenced_ids}. Offsets of \
-         groups that were cut back to an end: {offsets_cut_back}."
-    ));
+    lines.push(mending_report(restored.mended, restored.gaps));
+    if let Some((newest, cause)) = restored.passed_over.first() {
+        let count = restored.passed_over.len();
+        lines.push(format!(
+            "Later points that are unusable: {count}. The newest is {newest}: {cause}."
+        ));
+    }
     if !restored.defects.is_empty() {
-        let list = describe_defects(&restored.defects, &restored.metadata);
-        lines.push(format!("Readers get an error for the records of these objects:\n{list}"));
+        let list = describe_defects(&restored.defects, &restored.metadata, DEFECTS_MAX);
+        lines.push(format!(
+            "Readers get an error for the records of these objects:\n{list}\nA key whose latest record is lost \
+             has its older value. Groups and queues that have lost state may deliver records again."
+        ));
     }
     lines.join("\n")
+}
+
+/// The changes that a restore or a recovery has made for the clients of the old cluster.
+pub fn mending_report(mended: Mended, gaps: Gaps) -> String {
+    let Mended { fenced_ids, open_transactions, offsets_cut_back } = mended;
+    let offsets = match gaps.offsets() {
+        0 => "New records get the next offsets, which lost records may have had.".into(),
+        count => format!(
+            "New records skip {count} offsets, so that no consumer's old position hides them."
+        ),
+    };
+    format!(
+        "\nOpen transactions that abort: {open_transactions}. Fenced transactional ids: {fenced_ids}. Offsets of \
+         groups that were beyond an end: {offsets_cut_back}.\n{offsets}"
+    )
 }
 
 fn next_steps(restore: &Restore, restored: &Restored) -> String {
@@ -166,10 +192,9 @@ fn next_steps(restore: &Restore, restored: &Restored) -> String {
              `corelog bucket hold` on the owner.\n\
              3. `corelog topic copy` takes a topic from it to the owner."
         ),
-        Mode::Owner { .. } => format!(
+        Mode::TakeOver => format!(
             "{start}\n\
-             2. Keep the old brokers stopped, and restart all clients. Everything after the point is lost, and new\n   \
-             records get those offsets again.\n\
+             2. Keep the old brokers stopped, and restart all clients. Everything after the point is lost.\n\
              3. Each lane has one copy. Get more with `corelogd add-brokers`."
         ),
     }

@@ -3,7 +3,7 @@
 use corelog_base::io::disk::{DirectoryId, DiskPath};
 use corelog_base::io::time::Wall;
 use corelog_protocol::ids::{ClusterId, Incarnation};
-use corelog_restore::{Mode, Output, PointChoice, Request, RestoreError, Restored, RestoredFile};
+use corelog_restore::{Output, Request, RestoreError, Restored, RestoredFile};
 use corelog_shard::ShardConfig;
 
 use crate::bucket::{BUCKET_URL, SimBucket};
@@ -22,16 +22,10 @@ impl Output for Disk {
 /// A read-only restore of the newest point.
 pub fn request(now: Wall) -> Request {
     Request {
-        url: BUCKET_URL.into(),
-        point: PointChoice::Newest,
-        topic: None,
-        mode: Mode::ReadOnly,
-        accepts_loss: false,
         cluster: ClusterId(0x5eed_0000 + now.0 as u128),
         incarnation: Incarnation(77),
-        directory_count: 1,
-        now,
         seed: now.0 as u64,
+        ..Request::read_only(BUCKET_URL, now)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The changes that a restore makes to the groups of its point. `restore/src/journals.rs` has the reasons.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use corelog_api::Subject;
@@ -12,7 +13,8 @@ use corelog_protocol::message::CommittedOffset;
 use super::{Context, Coordinator, GroupSettings, Journal, Record, WorkBudget};
 
 impl Coordinator {
-    /// Removes all members, and cuts each offset back to the end of its partition. Returns the number of such offsets.
+    /// Removes all members, and moves each offset that has reached its partition's end to the first new record.
+    /// `gap_of` gives these two offsets, if they are known. Returns the number of offsets that were beyond the end.
     ///
     /// The groups count as used at `now`, so that the time since the point expires no offsets.
     pub fn mend_restored(
@@ -20,7 +22,7 @@ impl Coordinator {
         metadata: &State,
         now: Wall,
         journal: &mut Journal,
-        end_of: impl Fn(PartitionId) -> Offset,
+        gap_of: impl Fn(PartitionId) -> Option<Range<Offset>>,
     ) -> usize {
         let settings = GroupSettings::default();
         let cx = Context {
@@ -41,15 +43,15 @@ impl Coordinator {
         let mut count = 0;
         for (name, group) in &self.groups {
             for committed in group.offsets.values() {
-                let end = end_of(committed.partition);
-                if committed.offset > end && !metadata.is_deleted(committed.partition) {
+                let Some(gap) = gap_of(committed.partition) else { continue };
+                if committed.offset >= gap.start && committed.offset != gap.end {
                     let cut = CommittedOffset {
-                        offset: end,
+                        offset: gap.end,
                         leader_epoch: Epoch(0),
                         ..CommittedOffset::clone(committed)
                     };
                     journal.push(name, Record::Offset(Arc::new(cut)));
-                    count += 1;
+                    count += usize::from(committed.offset > gap.start);
                 }
             }
         }

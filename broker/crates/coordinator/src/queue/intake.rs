@@ -92,7 +92,7 @@ impl Queue {
         self.window.on_extent(from, extent, cx.now.wall);
     }
 
-    /// As [`Self::on_batch`], for a marker or an aborted batch at `base`. Its offsets are no jobs.
+    /// As [`Self::on_batch`], for a marker, or an aborted or empty batch at `base`. Its offsets are no jobs.
     pub fn on_void_batch(
         &mut self,
         cx: &mut Context<'_>,

@@ -19,6 +19,7 @@ use corelog_protocol::ids::{ClusterId, Incarnation};
 use corelog_protocol::message::DISKS_MAX;
 use corelog_restore::{
     Mode, Output, PointChoice, Progress, Request, RestoreError, Restored, RestoredFile,
+    describe_defects,
 };
 
 use super::identity::{self, Identity, Origin, STANDALONE};
@@ -29,6 +30,8 @@ use crate::process::start::{lock, make_directory};
 use crate::process::start_error::StartError;
 
 pub const UNFINISHED_FILE: &str = "restore.unfinished";
+/// Has the end of every partition and all losses, for the operator. No broker reads it.
+pub const REPORT_FILE: &str = "restore.report";
 
 /// A restore takes many orders, and must not begin again because one has failed.
 const RETRIES_MAX: usize = 2;
@@ -44,6 +47,7 @@ pub struct Restore {
     pub topic: Option<String>,
     pub mode: Mode,
     pub accepts_loss: bool,
+    pub reuses_offsets: bool,
 }
 
 struct Files<'a> {
@@ -75,10 +79,11 @@ impl Restore {
             topic: self.topic.clone(),
             mode: self.mode,
             accepts_loss: self.accepts_loss,
+            reuses_offsets: self.reuses_offsets,
             cluster: ClusterId(random_u128()),
             incarnation: Incarnation(random_u128() as u64),
             directory_count: directories.len() as u16,
-            now: Wall(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64),
+            now: wall_now(),
             seed: random_u128() as u64,
         };
         let mut files = Files { directories: &directories, on_progress: &mut on_progress };
@@ -110,13 +115,17 @@ pub fn list_points(url: &str) -> Result<Vec<ListedPoint>, StartError> {
     Ok(points)
 }
 
+pub(super) fn wall_now() -> Wall {
+    Wall(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64)
+}
+
 fn check_url(url: &str, directories: &[PathBuf]) -> Result<(), ConfigError> {
     let checked = Location::parse(url).and_then(|location| location.check_apart_from(directories));
     checked.map_err(|error| ConfigError(format!("Cannot use the bucket: {error}.")))
 }
 
 /// Runs work on the bucket to its end.
-fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
+pub(super) fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
     let worker = Worker::new(Vec::new(), || {});
     let copy = |pending: &PendingOrder| (pending.url.clone(), pending.order.clone());
     let has_failed = |result: &BucketResult| {
@@ -184,7 +193,7 @@ fn clear(directory: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     };
-    for file in [identity::FILE, METADATA_FILE] {
+    for file in [identity::FILE, METADATA_FILE, REPORT_FILE] {
         unless_missing(fs::remove_file(directory.join(file)))?;
     }
     identity::FOLDERS
@@ -200,6 +209,8 @@ fn finish(
     let holder = &directories[0];
     write_durably(&holder.join(METADATA_FILE), &restored.metadata.image())
         .map_err(|error| StartError::directory(holder, "write the metadata to", error))?;
+    write_durably(&holder.join(REPORT_FILE), full_report(restored).as_bytes())
+        .map_err(|error| StartError::directory(holder, "write the report to", error))?;
 
     let first = Identity {
         cluster: request.cluster,
@@ -228,6 +239,23 @@ fn finish(
         removed.map_err(|error| StartError::directory(directory, "finish", error))?;
     }
     Ok(())
+}
+
+fn full_report(restored: &Restored) -> String {
+    let mut text = String::from("TOPIC PARTITION END FIRST_NEW_OFFSET\n");
+    for topic in restored.metadata.topics().values() {
+        for (index, (id, _)) in topic.partitions().enumerate() {
+            let end = restored.partitions.get(&id).map_or(0, |bounds| bounds.next_offset.0);
+            let first_new = end + restored.gaps.offsets_in(topic);
+            text += &format!("{} {index} {end} {first_new}\n", topic.name);
+        }
+    }
+
+    if !restored.defects.is_empty() {
+        let list = describe_defects(&restored.defects, &restored.metadata, usize::MAX);
+        text += &format!("\nLOST\n{list}\n");
+    }
+    text
 }
 
 impl Output for Files<'_> {

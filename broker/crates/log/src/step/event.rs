@@ -193,7 +193,7 @@ pub struct Located {
 }
 
 /// The bounds of a partition on this replica.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PartitionBounds {
     /// First offset that retention has kept.
     pub log_start: Offset,

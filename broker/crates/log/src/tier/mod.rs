@@ -24,6 +24,7 @@
 //!
 //! The crate `history` has the objects. `broker/docs/internals/decisions/0038` has the reasons.
 
+mod backup;
 mod evicted_times;
 mod eviction;
 mod restore;

@@ -6,7 +6,7 @@
 //! The history stays in the bucket: each partition's local start is the end of its history. So an ordinary start of a
 //! lane with one copy reads the result, and groups, queues and transactions need no import.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -16,14 +16,16 @@ use corelog_base::io::disk::{DirectoryId, FileId};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
+use corelog_history::inspection::Defect;
 use corelog_history::point::LanePoint;
-use corelog_history::{Bucket, Catalog, LaneFolder, ObjectKind, Root, entries};
+use corelog_history::{Bucket, LaneFolder, ObjectKind};
 use corelog_protocol::batch::{BatchFlags, BatchHeader};
 use corelog_protocol::checksum::crc32c;
-use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
-use corelog_protocol::ids::{ClusterId, Incarnation, Lsn, Offset, PartitionId};
+use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, PartitionId, Position};
 use corelog_protocol::message::AbortedRange;
 
+use super::backup::{self, Listed, Stretch};
 use crate::clean::Output;
 use crate::format::checkpoint::{CheckpointImage, PartitionImage};
 use crate::format::segment_header::SegmentHeader;
@@ -63,7 +65,11 @@ pub struct LaneRestore {
     state: CheckpointImage,
     tier: TierImage,
     epochs: Epochs,
-    root: Root,
+    catalogs: Vec<Listed>,
+    /// The end of each partition's last batch so far, and of the last of all batches.
+    copied_ends: BTreeMap<PartitionId, Offset>,
+    copied_end: Lsn,
+    losses: Vec<Defect>,
     /// The entries of the next segment, and their size.
     pending: Vec<(EntryHeader, Bytes)>,
     pending_bytes: usize,
@@ -76,10 +82,10 @@ pub struct LaneRestore {
 }
 
 impl LaneRestore {
-    /// Reads the lane's state and its root. `random` gives the nonces of the segments.
+    /// Reads the lane's state and the catalogs of its backup. `random` gives the nonces of the segments.
     ///
     /// # Errors
-    /// One of the two is missing or damaged, or the bucket fails.
+    /// The state or the root is missing or damaged, or the bucket fails.
     pub async fn load(
         bucket: &Bucket,
         point: &LanePoint,
@@ -105,14 +111,18 @@ impl LaneRestore {
         epochs.load(&state.epochs);
         let is_below_cut = |epoch: &checkpoint::EpochImage| epoch.first_lsn < tier.uploaded_end.0;
         let first = state.epochs.first().filter(|_| state.epochs.iter().all(is_below_cut));
+        let first_lsn = Lsn(first.ok_or_else(damaged)?.first_lsn);
 
         Ok(Self {
             bucket: bucket.clone(),
             folder,
             target,
-            first_lsn: Lsn(first.ok_or_else(damaged)?.first_lsn),
+            first_lsn,
             next_lsn: tier.uploaded_end,
-            root: Root::load(bucket, folder, tier.root).await?,
+            catalogs: backup::load_catalogs(bucket, folder, &tier).await?,
+            copied_ends: BTreeMap::new(),
+            copied_end: first_lsn,
+            losses: Vec::new(),
             state,
             tier,
             epochs,
@@ -136,6 +146,20 @@ impl LaneRestore {
         })
     }
 
+    pub fn lane(&self) -> LaneId {
+        self.folder.lane
+    }
+
+    /// The end of the log at the cut.
+    pub fn cut(&self) -> Position {
+        Position { epoch: self.epochs.last(), end: self.tier.uploaded_end }
+    }
+
+    /// The live records that [`Self::copy`] has found lost, by object.
+    pub fn losses(&self) -> &[Defect] {
+        &self.losses
+    }
+
     /// Bytes that [`Self::copy`] reads, at most.
     pub fn backup_bytes(&self) -> u64 {
         self.tier.backup.bytes
@@ -145,7 +169,7 @@ impl LaneRestore {
     /// `on_file` gets the segments that are complete.
     ///
     /// # Errors
-    /// An object is missing or damaged, the bucket fails, or `on_file` does.
+    /// The bucket fails, its batches do not fit the lane, or `on_file` fails.
     pub async fn copy<E: From<BucketError>>(
         &mut self,
         memory: &mut dyn Memory,
@@ -154,47 +178,41 @@ impl LaneRestore {
     ) -> Result<(), E> {
         let known = self.state.transactions.aborted.iter();
         let known: BTreeSet<_> = known.map(|range| (range.partition, range.last)).collect();
-        let mut last_lsn = None;
+        // A batch from before the first epoch lay in a segment that was dropped, so it is dead.
+        let log_first = self.first_lsn;
 
-        for stored in std::mem::take(&mut self.root.backup) {
-            let catalog = Catalog::load(&self.bucket, self.folder, &stored).await?;
-            for (pack, mut extents) in catalog.packs().iter().zip(catalog.extents_by_pack()) {
-                extents.retain(|(partition, extent)| self.is_wanted(*partition, extent.next));
-                let mut batches = Vec::new();
-                let collect = |bytes: Bytes| {
-                    batches.extend(
-                        entries(&bytes).map(|(header, entry)| (header, bytes.slice_ref(entry))),
+        let catalogs = std::mem::take(&mut self.catalogs);
+        for (at, listed) in catalogs.iter().enumerate() {
+            let catalog = match listed {
+                Ok(catalog) => catalog,
+                Err(cause) => {
+                    let lost = Stretch::between(
+                        &catalogs[..at],
+                        &catalogs[at..],
+                        &self.tier,
+                        cause.clone(),
                     );
-                };
-                pack.read_all(&self.bucket, self.folder, &extents, collect).await?;
-                // A pack is sorted by partition, but a segment by LSN.
-                batches.sort_by_key(|(header, _)| header.lsn);
+                    for (header, body) in self.entries_of(lost) {
+                        self.keep(header, body)?;
+                    }
+                    continue;
+                }
+            };
 
-                for (header, entry) in batches {
-                    let body = entry
-                        .slice(ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + header.body_len as usize);
-                    // A batch from before the first epoch lay in a segment that was dropped, so it is dead.
-                    let is_dead = header.lsn < self.first_lsn && self.sequence == 0
-                        || !self.is_wanted(header.partition, header.next_offset())
+            for (pack, mut extents) in catalog.packs().iter().zip(catalog.extents_by_pack()) {
+                extents.retain(|(partition, extent)| extent.next > self.first_wanted(*partition));
+                let stretch = Stretch::of_pack(&self.bucket, self.folder, pack, &extents).await?;
+
+                for (header, body) in self.entries_of(stretch) {
+                    let is_dead = header.lsn < log_first
+                        || header.next_offset() <= self.first_wanted(header.partition)
                         || is_purged(&header, &body, catalog.aborted(header.partition), &known);
                     if is_dead {
                         continue;
                     }
 
-                    // The object comes from outside, and the output relies on ascending LSNs in
-                    // known epochs.
-                    let is_in_place = last_lsn.replace(header.lsn) < Some(header.lsn)
-                        && header.lsn < self.tier.uploaded_end
-                        && self.epochs.of(header.lsn) == Some(header.epoch);
-                    if !is_in_place {
-                        let name = self.folder.name(pack.object.id, ObjectKind::Pack);
-                        let cause = format!("entry {} does not fit the lane", header.lsn);
-                        return Err(BucketError::new(BucketErrorKind::Damaged, &name, cause).into());
-                    }
-
                     on_batch(&header, &body);
-                    self.pending_bytes += entry.len();
-                    self.pending.push((header, body));
+                    self.keep(header, body)?;
                     if self.pending_bytes >= SEGMENT_BYTES
                         || self.pending.len() as u64 >= POINTS_TARGET
                     {
@@ -206,19 +224,47 @@ impl LaneRestore {
         Ok(())
     }
 
-    /// Whether batches that end at this offset belong on the disk.
-    fn is_wanted(&self, partition: PartitionId, next: Offset) -> bool {
-        let Ok(at) = self.position_of(partition) else { return false };
-        let PartitionImage { deleted, log_start, .. } = self.state.partitions[at];
-        deleted == 0 && next > Offset(log_start).max(self.tier.partition(partition).local_start)
+    /// Notes the losses of a stretch, and returns its entries.
+    fn entries_of(&mut self, mut stretch: Stretch) -> Vec<(EntryHeader, Bytes)> {
+        stretch.trim_holes(self.copied_end, |partition| self.first_wanted(partition));
+        self.losses.extend(stretch.loss(self.folder.lane));
+        stretch.into_entries(self.folder.lane, &self.epochs, self.target.time.0)
+    }
+
+    /// Adds an entry of the backup to the next segment.
+    fn keep(&mut self, header: EntryHeader, body: Bytes) -> Result<(), BucketError> {
+        // The object comes from outside, and the output relies on ascending LSNs in known epochs.
+        let is_in_place = (self.copied_end..self.tier.uploaded_end).contains(&header.lsn)
+            && self.epochs.of(header.lsn) == Some(header.epoch);
+        if !is_in_place {
+            let cause = format!("entry {} does not fit the lane", header.lsn);
+            return Err(BucketError::new(BucketErrorKind::Damaged, &self.folder.path(), cause));
+        }
+
+        self.copied_end = header.next_lsn();
+        self.copied_ends.insert(header.partition, header.next_offset());
+        self.pending_bytes += header.entry_bytes();
+        self.pending.push((header, body));
+        Ok(())
+    }
+
+    /// The first offset that belongs on the disk, and is not copied yet. A deleted partition has none.
+    fn first_wanted(&self, partition: PartitionId) -> Offset {
+        let image = self.position_of(partition).map(|at| self.state.partitions[at]);
+        let Ok(PartitionImage { deleted: 0, log_start, .. }) = image else {
+            return Offset(u64::MAX);
+        };
+
+        let copied_end = self.copied_ends.get(&partition).copied().unwrap_or_default();
+        Offset(log_start).max(self.tier.partition(partition).local_start).max(copied_end)
     }
 
     fn position_of(&self, partition: PartitionId) -> Result<usize, usize> {
         self.state.partitions.binary_search_by_key(&partition.0, |image| image.partition)
     }
 
-    /// Adds a batch behind the cut, as if the lane had appended it. Returns its base offset.
-    pub fn append(&mut self, partition: PartitionId, record_count: u32, batch: Vec<u8>) -> Offset {
+    /// Adds a batch behind the cut, as if the lane had appended it.
+    pub fn append(&mut self, partition: PartitionId, record_count: u32, batch: Vec<u8>) {
         let at = self.position_of(partition).unwrap_or_else(|at| {
             let new =
                 PartitionImage { partition: partition.0, deleted: 0, log_start: 0, next_offset: 0 };
@@ -230,7 +276,6 @@ impl LaneRestore {
         let base_offset = Offset(*next_offset);
         *next_offset += u64::from(record_count);
         self.push(EntryKind::Batch, partition, base_offset, record_count, batch);
-        base_offset
     }
 
     fn push(

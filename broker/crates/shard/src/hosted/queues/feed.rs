@@ -79,7 +79,9 @@ pub fn feed(
             note.is_aborted
                 || log.aborted_range(context.partition, entry.base_offset, body).is_some()
         };
-        if BatchFlags::of(body).is_control() || is_aborted() {
+        // The offsets that a restore has skipped are no lost jobs.
+        let is_empty = body.len() == BATCH_HEADER_BYTES;
+        if is_empty || BatchFlags::of(body).is_control() || is_aborted() {
             queue.on_void_batch(context, covered, entry.base_offset, Wall(entry.append_time));
             continue;
         }

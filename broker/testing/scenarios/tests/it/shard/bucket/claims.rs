@@ -81,7 +81,7 @@ fn empty_cluster_is_refused_a_used_bucket_and_is_told_of_restore() {
 #[test]
 fn restore_takes_the_bucket_of_a_running_cluster_only_on_demand() {
     let scene = Scene::with_bucket();
-    let request = Request { mode: Mode::Owner { takes_over: false }, ..request(scene.wall()) };
+    let request = Request { mode: Mode::TakeOver, ..request(scene.wall()) };
 
     let refusal = scene.restore(&scene.bucket(), &request).err();
     assert!(matches!(refusal, Some(RestoreError::OwnerSeemsAlive { .. })), "{refusal:?}");

@@ -150,7 +150,7 @@ fn former_owner_deletes_nothing_once_a_restore_has_claimed_the_bucket() {
     scene.checkpoint();
 
     // The successor has claimed the bucket, and has taken no point yet.
-    let (point, mode) = (PointChoice::Exactly(point), Mode::Owner { takes_over: true });
+    let (point, mode) = (PointChoice::Exactly(point), Mode::TakeOver);
     let (cluster, _) =
         restore(&scene.bucket(), &Request { point, mode, ..request(scene.wall()) }, |_| {})
             .unwrap();
@@ -174,7 +174,7 @@ fn successor_deletes_no_object_while_a_point_of_the_former_owner_is_kept() {
     let objects = scene.bucket().names("lanes/");
 
     let later = Wall(scene.wall().0 + 3 * HOUR_MS as i64);
-    let request = Request { point, mode: Mode::Owner { takes_over: false }, ..request(later) };
+    let request = Request { point, mode: Mode::TakeOver, ..request(later) };
     let mut restored = scene.restore(&scene.bucket(), &request).unwrap();
     restored.verify();
     assert!(objects.iter().all(|name| scene.bucket().content(name).is_some()));

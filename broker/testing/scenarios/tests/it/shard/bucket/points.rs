@@ -214,7 +214,7 @@ fn restore_that_accepts_losses_claims_nothing_if_it_lacks_a_pack_of_the_backup()
     scene.checkpoint();
     scene.bucket().tamper(&scene.objects_with("the only value")[0], None);
 
-    let mode = Mode::Owner { takes_over: true };
+    let mode = Mode::TakeOver;
     let request = Request { mode, accepts_loss: true, ..request(scene.wall()) };
     let error = scene.restore(&scene.bucket(), &request).err();
     assert!(matches!(error, Some(RestoreError::Bucket(_))), "{error:?}");

@@ -180,8 +180,7 @@ impl Scene {
 
     /// A broker that takes the bucket over.
     pub fn successor(&self, point: PointChoice) -> Self {
-        let request =
-            Request { point, mode: Mode::Owner { takes_over: true }, ..request(self.wall()) };
+        let request = Request { point, mode: Mode::TakeOver, ..request(self.wall()) };
         self.restore(&self.bucket(), &request).unwrap()
     }
 

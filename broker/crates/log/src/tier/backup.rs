@@ -1,0 +1,220 @@
+//! Reads the backup of a lane for a restore, as far as it is intact.
+//!
+//! Missing offsets alone would pass for compacted ones. So each lost range becomes a *lost mark*, as after a corruption
+//! on all replicas: readers get an error that names the offsets, and can go on behind them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use corelog_base::io::bucket::{BucketError, BucketErrorKind};
+use corelog_history::inspection::Defect;
+use corelog_history::{Bucket, Catalog, Extent, LaneFolder, ObjectId, PackRef, Root, entries};
+use corelog_protocol::batch::BATCH_HEADER_BYTES;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+
+use crate::format::tier::TierImage;
+use crate::state::epochs::Epochs;
+
+/// A catalog of the backup, or the id of an unreadable one with the reason.
+pub type Listed = Result<Catalog, (ObjectId, BucketError)>;
+
+/// The batches of some consecutive LSNs: those of a pack, or of an unreadable catalog.
+#[derive(Debug, Default)]
+pub struct Stretch {
+    /// Each with its body.
+    batches: Vec<(EntryHeader, Bytes)>,
+    holes: Vec<Hole>,
+    cause: Option<(ObjectId, BucketError)>,
+}
+
+/// Lost offsets of one partition. Their batches had some of these LSNs.
+#[derive(Debug)]
+struct Hole {
+    partition: PartitionId,
+    offsets: Range<Offset>,
+    lsns: Range<Lsn>,
+}
+
+/// Returns the catalogs of the backup, the oldest first.
+///
+/// # Errors
+/// The root is unreadable, or the bucket fails.
+pub async fn load_catalogs(
+    bucket: &Bucket,
+    folder: LaneFolder,
+    tier: &TierImage,
+) -> Result<Vec<Listed>, BucketError> {
+    let mut catalogs = Vec::new();
+    for stored in Root::load(bucket, folder, tier.root).await?.backup {
+        match Catalog::load(bucket, folder, &stored).await {
+            Err(error) if error.kind == BucketErrorKind::Unavailable => return Err(error),
+            loaded => catalogs.push(loaded.map_err(|error| (stored.object.id, error))),
+        }
+    }
+    Ok(catalogs)
+}
+
+impl Stretch {
+    /// # Errors
+    /// The bucket fails.
+    pub async fn of_pack(
+        bucket: &Bucket,
+        folder: LaneFolder,
+        pack: &PackRef,
+        extents: &[(PartitionId, Extent)],
+    ) -> Result<Self, BucketError> {
+        let mut whole = Self::default();
+        let collect = |bytes: Bytes| {
+            entries(&bytes).for_each(|(header, entry)| whole.push(header, &bytes.slice_ref(entry)));
+        };
+        let error = match pack.read_all(bucket, folder, extents, collect).await {
+            Ok(()) => return Ok(whole),
+            Err(error) if error.kind == BucketErrorKind::Unavailable => return Err(error),
+            Err(error) => error,
+        };
+
+        // This reads the pack again, so a fault on the way loses nothing.
+        let salvaged = pack.salvage(bucket, folder, extents).await?;
+        let mut stretch = Self { cause: Some((pack.object.id, error)), ..Self::default() };
+        let all: Vec<_> = extents.iter().zip(salvaged).collect();
+        for of_one in all.chunk_by(|((one, _), _), ((next, _), _)| one == next) {
+            let mut lost: Option<Hole> = None;
+            let mut next_lsn = pack.first_lsn;
+
+            for &(&(partition, extent), ref intact) in of_one {
+                let mut next = extent.first;
+                for (header, entry) in intact {
+                    Hole::extend(&mut lost, partition, next..header.base_offset, next_lsn);
+                    stretch.holes.extend(lost.take().map(|hole| hole.until(header.lsn)));
+                    stretch.push(*header, entry);
+                    next = header.next_offset();
+                    next_lsn = header.next_lsn();
+                }
+                Hole::extend(&mut lost, partition, next..extent.next, next_lsn);
+            }
+            stretch.holes.extend(lost.map(|hole| hole.until(pack.end_lsn)));
+        }
+        Ok(stretch)
+    }
+
+    /// Everything between the readable catalogs `before` and `after` counts as lost.
+    pub fn between(
+        before: &[Listed],
+        after: &[Listed],
+        tier: &TierImage,
+        cause: (ObjectId, BucketError),
+    ) -> Self {
+        let mut lsns = Lsn(0)..tier.uploaded_end;
+        let listed = tier.partitions.iter();
+        let mut lost: BTreeMap<_, _> =
+            listed.map(|(id, listed)| (*id, listed.history_end..listed.end)).collect();
+
+        for catalog in before.iter().flatten() {
+            lsns.start = catalog.packs().last().map_or(lsns.start, |pack| pack.end_lsn);
+            for (partition, extent) in catalog.extents_by_pack().concat() {
+                lost.entry(partition).and_modify(|lost| lost.start = lost.start.max(extent.next));
+            }
+        }
+        for catalog in after.iter().rev().flatten() {
+            lsns.end = catalog.packs().first().map_or(lsns.end, |pack| pack.first_lsn);
+            for (partition, extent) in catalog.extents_by_pack().concat() {
+                lost.entry(partition).and_modify(|lost| lost.end = lost.end.min(extent.first));
+            }
+        }
+
+        let hole = |(partition, offsets)| Hole { partition, offsets, lsns: lsns.clone() };
+        Self {
+            batches: Vec::new(),
+            holes: lost.into_iter().map(hole).collect(),
+            cause: Some(cause),
+        }
+    }
+
+    fn push(&mut self, header: EntryHeader, entry: &Bytes) {
+        let body = entry.slice(ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + header.body_len as usize);
+        self.batches.push((header, body));
+    }
+
+    /// Forgets the losses below each partition's first wanted offset, and below an LSN.
+    pub fn trim_holes(&mut self, first_lsn: Lsn, first_wanted: impl Fn(PartitionId) -> Offset) {
+        self.holes.retain_mut(|hole| {
+            hole.offsets.start = hole.offsets.start.max(first_wanted(hole.partition));
+            hole.lsns.start = hole.lsns.start.max(first_lsn);
+            !hole.offsets.is_empty() && !hole.lsns.is_empty()
+        });
+    }
+
+    /// `None` if no record is lost.
+    pub fn loss(&self, lane: LaneId) -> Option<Defect> {
+        let (object, error) = self.cause.clone().filter(|_| !self.holes.is_empty())?;
+        let offsets: Vec<_> =
+            self.holes.iter().map(|hole| (hole.partition, hole.offsets.clone())).collect();
+        Some(Defect { lane, object, error, partition_count: offsets.len(), offsets })
+    }
+
+    /// Returns the batches and the lost marks in the order of LSNs. `time`: the append time of the marks.
+    pub fn into_entries(
+        mut self,
+        lane: LaneId,
+        epochs: &Epochs,
+        time: i64,
+    ) -> Vec<(EntryHeader, Bytes)> {
+        // Each lost batch has left an LSN free. If the hole that ends first chooses first, every hole finds one.
+        self.holes.sort_by_key(|hole| hole.lsns.end);
+        let mut used: BTreeSet<Lsn> = self.batches.iter().map(|(header, _)| header.lsn).collect();
+        for hole in &self.holes {
+            let free = (hole.lsns.start.0..hole.lsns.end.0).map(Lsn).find(|lsn| used.insert(*lsn));
+            self.batches.extend(free.and_then(|lsn| hole.mark(lane, lsn, epochs, time)));
+        }
+
+        self.batches.sort_by_key(|(header, _)| header.lsn);
+        self.batches
+    }
+}
+
+impl Hole {
+    /// Adds offsets to the open hole, or begins one at `first_lsn`.
+    fn extend(
+        open: &mut Option<Self>,
+        partition: PartitionId,
+        offsets: Range<Offset>,
+        first_lsn: Lsn,
+    ) {
+        match open {
+            _ if offsets.is_empty() => {}
+            Some(hole) => hole.offsets.end = offsets.end,
+            None => *open = Some(Self { partition, offsets, lsns: first_lsn..first_lsn }),
+        }
+    }
+
+    fn until(self, end: Lsn) -> Self {
+        Self { lsns: self.lsns.start..end, ..self }
+    }
+
+    fn mark(
+        &self,
+        lane: LaneId,
+        lsn: Lsn,
+        epochs: &Epochs,
+        time: i64,
+    ) -> Option<(EntryHeader, Bytes)> {
+        // A longer range is marked at its end, where it leads readers on to the next batch.
+        let offsets = u32::try_from(self.offsets.end.0 - self.offsets.start.0).unwrap_or(u32::MAX);
+        let header = EntryHeader {
+            kind: EntryKind::Batch,
+            body_len: BATCH_HEADER_BYTES as u32,
+            offsets,
+            partition: self.partition,
+            body_crc: 0,
+            lsn,
+            epoch: epochs.of(lsn)?,
+            base_offset: Offset(self.offsets.end.0 - u64::from(offsets)),
+            append_time: time,
+            lane,
+        };
+        let mut body = vec![0; BATCH_HEADER_BYTES];
+        header.write_lost_body(&mut body).then(|| (header, body.into()))
+    }
+}

@@ -1,0 +1,70 @@
+//! Keeps new records from getting the offsets of lost ones.
+//!
+//! A consumer may have read up to offset 150, while the restored partition ends at 100. If new records began at 100,
+//! it would skip fifty of them without an error. So each partition gets a *gap*: a batch without records that covers
+//! a billion offsets. A fetch at 150 returns that batch, and then the first new record, as after a compaction.
+
+use corelog_base::limits::CLUSTER_VERSION_0_5;
+use corelog_controller::State;
+use corelog_controller::topic::Topic;
+use corelog_protocol::batch::{EMPTY_BATCH_OFFSETS_MAX, RECORDS_PER_BATCH_MAX, empty_batch};
+use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::message::{CleanupPolicy, is_state_topic};
+
+/// Offsets in one batch of a gap. A round number leaves the old end readable in the new offsets.
+const BATCH_OFFSETS: u32 = 1_000_000_000;
+/// The same before cluster version 4: release 0.4.0 reads no longer batch.
+const OLD_BATCH_OFFSETS: u32 = 1_000_000;
+const BATCHES_MAX: u64 = 16;
+
+const _: () = assert!(BATCH_OFFSETS <= EMPTY_BATCH_OFFSETS_MAX);
+const _: () = assert!(OLD_BATCH_OFFSETS <= RECORDS_PER_BATCH_MAX);
+
+/// A batch that a restore or a recovery appends to a lane.
+#[derive(Debug)]
+pub struct NewBatch {
+    pub partition: PartitionId,
+    pub offsets: u32,
+    pub body: Vec<u8>,
+}
+
+/// The size of the gaps in a new cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Gaps {
+    batch_offsets: u32,
+    batch_count: u64,
+}
+
+impl Gaps {
+    /// `clusters_before`: the number of clusters that may have gone on from the same state. 0 leaves no gap.
+    pub fn new(metadata: &State, clusters_before: u64) -> Self {
+        let is_upgraded = metadata.settings().version >= CLUSTER_VERSION_0_5;
+        let batch_offsets = if is_upgraded { BATCH_OFFSETS } else { OLD_BATCH_OFFSETS };
+        Self { batch_offsets, batch_count: clusters_before.min(BATCHES_MAX) }
+    }
+
+    /// The offsets that each partition with a gap skips.
+    pub fn offsets(self) -> u64 {
+        self.batch_count * u64::from(self.batch_offsets)
+    }
+
+    pub fn offsets_in(self, topic: &Topic) -> u64 {
+        // The positions in journals and among jobs are restored with their lane.
+        let has_consumers =
+            !is_state_topic(&topic.name) && topic.settings.cleanup.policy != CleanupPolicy::Queue;
+        if has_consumers { self.offsets() } else { 0 }
+    }
+
+    /// The gaps of all partitions in a lane.
+    pub fn batches(self, metadata: &State, lane: LaneId) -> Vec<NewBatch> {
+        let offsets = self.batch_offsets;
+        let mut batches = Vec::new();
+        for topic in metadata.topics().values().filter(|topic| self.offsets_in(topic) > 0) {
+            for (partition, _) in topic.partitions().filter(|(_, place)| place.lane == lane) {
+                let gap = |_| NewBatch { partition, offsets, body: empty_batch(offsets) };
+                batches.extend((0..self.batch_count).map(gap));
+            }
+        }
+        batches
+    }
+}
