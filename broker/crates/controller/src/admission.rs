@@ -37,6 +37,8 @@ pub enum AdmissionWait {
     FormerRuns,
     NoMetadataQuorum,
     NoLaneQuorum,
+    /// The same, and the bucket may have records that the other replicas lack. No loss is accepted then.
+    BucketMayHaveMore,
     /// Only the controller leader knows whether anything is in the way.
     Pending,
 }
@@ -51,7 +53,7 @@ impl AdmissionWait {
         } else if !state.has_minimum_version() {
             Self::NoClusterVersion
         } else if state.lanes().iter().any(|lane| waits_for(lane, id)) {
-            Self::NoLaneQuorum
+            if has_restore_point(state) { Self::BucketMayHaveMore } else { Self::NoLaneQuorum }
         } else {
             Self::Pending
         }
@@ -65,7 +67,9 @@ impl AdmissionWait {
             }
             Self::FormerRuns => "while another broker with its number runs",
             Self::NoMetadataQuorum => "because the metadata has no quorum without the former one",
-            Self::NoLaneQuorum => "because a lane has no quorum without the former one",
+            Self::NoLaneQuorum | Self::BucketMayHaveMore => {
+                "because a lane has no quorum without the former one"
+            }
             Self::Pending => {
                 "until the former one has been silent for 5 s, and the other replicas have caught up"
             }
@@ -86,9 +90,18 @@ impl AdmissionWait {
                 "start the other brokers, or put the former disk back; to give up the records that only \
                  it had, start this broker once with --accept-lost-files, while the other brokers run"
             }
+            Self::BucketMayHaveMore => {
+                "start the other brokers, or put the former disk back; otherwise the bucket may have more \
+                 than the other replicas: stop all brokers, and `corelogd recover --dry-run` compares them; \
+                 --accept-lost-files counts only after `corelog bucket detach`"
+            }
             Self::Pending => "keep the other brokers running: it then copies its data by itself",
         }
     }
+}
+
+fn has_restore_point(state: &State) -> bool {
+    state.bucket().is_some_and(|record| record.has_own_point())
 }
 
 /// True if the lane is on this broker, and is not served without it.
@@ -131,6 +144,7 @@ pub(super) fn command(
     let is_possible = if state.is_removed(id) {
         !cluster.members.all().contains(&member_id(id))
     } else {
+        let accepts_loss = accepts_loss && !has_restore_point(state);
         let is_unneeded =
             |lane| has_quorum_without(lane, id, cluster) || accepts_loss && waits_for(lane, id);
         state.incarnation_of(id).is_some()

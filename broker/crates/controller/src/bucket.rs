@@ -227,6 +227,11 @@ impl BucketRecord {
         matches!(&self.role, BucketRole::ReadOnly { reason } if **reason == *DETACHED)
     }
 
+    /// Whether the cluster writes to the bucket, and has begun a restore point there.
+    pub fn has_own_point(&self) -> bool {
+        self.is_in_use() && self.points.number > 0
+    }
+
     /// Whether the cluster has found that another one writes to its bucket.
     pub fn is_superseded(&self) -> bool {
         let BucketRole::ReadOnly { reason } = &self.role else { return false };

@@ -105,6 +105,9 @@ struct Arguments {
     /// are given up. A replicated lane gives their offsets to new records. Give it for one start only.
     #[arg(long)]
     accept_lost_files: bool,
+    /// With --accept-lost-files: goes on although a restore point in the bucket may have those records.
+    #[arg(long, requires = "accept_lost_files")]
+    ignore_bucket: bool,
     /// Goes on without the disk of this number, although an empty directory takes its place or it had the metadata. The
     /// refusal to start names the number. Gives up no record.
     #[arg(long, value_name = "NUMBER")]
@@ -381,6 +384,7 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     }
     config.is_moved = arguments.moved;
     config.accepts_lost_files = arguments.accept_lost_files;
+    config.ignores_bucket = arguments.ignore_bucket;
     config.lost_disks.clone_from(&arguments.lost_disk);
 
     if arguments.volatile {

@@ -8,6 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use corelog_broker::{ExportedRecord, NewBroker, Recovery, StartError, Survey, Survivors};
 use serde_json::{Map, Value, json};
 
+use crate::restore::mending_report;
 use crate::say;
 
 #[derive(clap::Args)]
@@ -27,9 +28,15 @@ pub struct RecoverArguments {
     /// Only shows what the new cluster would have and lack.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Gives up a broker's directories that are not named, with their lanes.
+    /// Gives up a broker's directories that are not named, with their lanes, and files that are lost.
     #[arg(long)]
     accept_lost_files: bool,
+    /// Goes on although the cluster's bucket has more than these directories, or cannot be read.
+    #[arg(long)]
+    ignore_bucket: bool,
+    /// Gives new records the offsets of lost ones. Consumers that keep their own position then skip records.
+    #[arg(long)]
+    reuse_offsets: bool,
 }
 
 /// Returns the exit code: 1 if it has only reported.
@@ -48,8 +55,17 @@ pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
         return Ok(0);
     }
 
-    let recovery = Recovery::prepare(survivors, surveys)?;
+    let mut recovery = Recovery::prepare(survivors, surveys)?;
     say(&recovery.to_string());
+    if !arguments.ignore_bucket
+        && let Some(sentence) = recovery.compare_with_bucket()?
+    {
+        say(&sentence);
+    }
+    if arguments.reuse_offsets {
+        recovery.reuse_offsets();
+    }
+
     let warning = "This takes the directories out of their old cluster. There is no way back.";
     let ask = || corelog_admin::ask_at_terminal(format!("\n{warning}"), "yes");
     let may_run = arguments.yes || (!arguments.dry_run && ask());
@@ -59,8 +75,15 @@ pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
     }
 
     let is_secured = recovery.is_secured();
-    let steps = next_steps(&recovery.brokers(), &recovery.cluster_id(), is_secured);
-    recovery.carry_out()?;
+    let mut steps = next_steps(&recovery.brokers(), &recovery.cluster_id(), is_secured);
+    if let Some(url) = recovery.bucket_url() {
+        steps += &format!(
+            "\n4. The cluster only reads its bucket. Unless another cluster shall own that, run\n   \
+             `corelog bucket attach {url} --take-over`."
+        );
+    }
+    let gaps = recovery.gaps();
+    say(&mending_report(recovery.carry_out()?, gaps));
     say(&steps);
     if is_secured {
         say(

@@ -63,7 +63,7 @@ fn parse_point(text: &str) -> Result<PointChoice, &'static str> {
     Ok(PointChoice::NotAfter(Wall(time.as_millis() as i64)))
 }
 
-pub fn format_time(time: Wall) -> String {
+fn format_time(time: Wall) -> String {
     /// The last time that the format has, in the year 9999.
     const MS_MAX: i64 = 253_402_300_799_999;
     let time = SystemTime::UNIX_EPOCH + Duration::from_millis(time.0.clamp(0, MS_MAX) as u64);

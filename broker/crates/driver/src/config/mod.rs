@@ -89,6 +89,9 @@ pub struct Config {
     /// Applies to one start and is not read from the file: give up the records that only lost files had.
     #[serde(skip)]
     pub accepts_lost_files: bool,
+    /// Accepts lost files although the bucket may have their records. Only from the command line.
+    #[serde(skip)]
+    pub ignores_bucket: bool,
     /// The cluster never has other brokers than `cluster.brokers`, so a first start waits for no others. Set for a
     /// cluster in one process, and never read from a file.
     #[serde(skip)]
@@ -197,6 +200,7 @@ impl Default for Config {
             is_moved: false,
             removed_settings: Vec::new(),
             accepts_lost_files: false,
+            ignores_bucket: false,
             lists_all_brokers: false,
             lost_disks: Vec::new(),
             is_volatile: false,

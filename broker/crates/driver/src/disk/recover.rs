@@ -5,16 +5,18 @@
 //! directories ─▶ Survivor ─▶ Survey ─┐
 //!        surveys from other hosts ───┴─▶ Plan ─▶ `convert` on each survivor's host
 //! ```
-//! No lane is touched. The metadata is replaced by an image that has one copy of each lane and no address. The directories
+//! The lanes only get a few batches (`mend`). The metadata is replaced by an image that has one copy of each lane and no address. The directories
 //! get a new cluster id, so no broker of the old cluster can ever talk to them. One survivor becomes a single broker.
 //!
 //! | Step | A broker that starts after it | The command, run again |
 //! | --- | --- | --- |
 //! | 1. Each survey is stored as `recovery.survey`. | goes on as before | begins anew |
 //! | 2. The image is written as `recovery.unfinished`. | refuses | goes on with the stored survey |
-//! | 3. The identities are replaced, and the old metadata is removed. | refuses | the same |
+//! | 3. The lanes are mended, the identities are replaced, and the old metadata is removed. | refuses | the same |
 //! | 4. The image is renamed to `recovery.metadata`. | begins its log with it, then deletes it | the same |
 
+mod mend;
+mod offline_log;
 mod plan;
 mod survey;
 mod survivors;
@@ -30,9 +32,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use corelog_controller::State;
+use corelog_history::Bucket;
 use corelog_protocol::ids::ClusterId;
+use corelog_restore::{Gaps, Mended, newest_point};
 use plan::Plan;
 pub use survey::Survey;
+use survivors::Survivor;
 pub use survivors::Survivors;
 
 use super::directories::{
@@ -41,6 +46,7 @@ use super::directories::{
 use super::identity::{
     Identity, STANDALONE, {self},
 };
+use crate::config::ConfigError;
 use crate::process::start_error::StartError;
 
 const SURVEY_FILE: &str = "recovery.survey";
@@ -52,6 +58,7 @@ pub const METADATA_FILE: &str = "recovery.metadata";
 pub struct Recovery {
     survivors: Survivors,
     plan: Plan,
+    gaps: Gaps,
 }
 
 /// A broker of the new cluster.
@@ -76,7 +83,66 @@ impl Recovery {
         } else {
             survivors.adopt(&surveys)?;
         }
-        Ok(Self { survivors, plan: Plan::new(surveys)? })
+        let plan = Plan::new(surveys)?;
+        Ok(Self { survivors, gaps: Gaps::new(plan.metadata(), 1), plan })
+    }
+
+    /// Lets new records get the offsets of lost ones.
+    pub fn reuse_offsets(&mut self) {
+        self.gaps = Gaps::new(self.plan.metadata(), 0);
+    }
+
+    pub fn gaps(&self) -> Gaps {
+        self.gaps
+    }
+
+    /// The URL of the old cluster's bucket, if it had one.
+    pub fn bucket_url(&self) -> Option<&str> {
+        let record = self.plan.metadata().bucket().filter(|record| record.generation > 0)?;
+        Some(&record.url)
+    }
+
+    /// Compares the survivors with the newest usable point in their bucket, and says that they have all of it.
+    /// `None` if the cluster had no bucket.
+    ///
+    /// # Errors
+    /// The bucket has records that the survivors lack, or that cannot be ruled out.
+    pub fn compare_with_bucket(&self) -> Result<Option<String>, ConfigError> {
+        let (Some(url), Some(record)) = (self.bucket_url(), self.plan.metadata().bucket()) else {
+            return Ok(None);
+        };
+        let unknown = |cause: String| {
+            ConfigError(format!(
+                "The bucket {url} may have more than these disks, but {cause}. Nothing was changed. Check its mount, \
+                 or the credentials in the environment. If it is lost, add --ignore-bucket."
+            ))
+        };
+
+        let bucket = Bucket::new(0);
+        let point = super::restore::run(&bucket, newest_point(&bucket, url))
+            .map_err(|error| unknown(format!("it cannot be read ({error})")))?
+            .ok_or_else(|| unknown("it shows no usable restore point".into()))?;
+
+        let mut shortfalls = self.plan.shortfalls(&point.cuts);
+        if point.id.generation > record.generation {
+            shortfalls.push("  The bucket was claimed again after the time of these disks.".into());
+        }
+        if shortfalls.is_empty() {
+            return Ok(Some(format!(
+                "These disks have all that restore point {} of the bucket has.",
+                point.id
+            )));
+        }
+
+        let age_seconds = super::restore::wall_now().0.saturating_sub(point.time.0) / 1_000;
+        Err(ConfigError(format!(
+            "The bucket has more than these disks, in restore point {} from {age_seconds} s ago:\n{}\n\
+             Nothing was changed. Run `corelogd restore {url} --take-over --data NEW_DIRECTORY` instead.\n\
+             Keep these disks, since they may have records from after that point. To read those, or to go on \
+             without the bucket's records, add --ignore-bucket.",
+            point.id,
+            shortfalls.join("\n")
+        )))
     }
 
     /// Whether a broker with a cluster key has run on the directories. It needs that key again.
@@ -103,11 +169,19 @@ impl Recovery {
     ///
     /// # Errors
     /// A file cannot be written.
-    pub fn carry_out(self) -> Result<(), StartError> {
+    pub fn carry_out(self) -> Result<Mended, StartError> {
         // The first conversion destroys metadata that the plan rests on. A repetition then needs the surveys.
         for survivor in self.survivors.iter() {
             survivor.survey.write(&survivor.holder.join(SURVEY_FILE))?;
         }
+
+        // From here on the directories cannot return to the old cluster, whose logs lack the new batches.
+        for Survivor { holder, .. } in self.survivors.iter() {
+            write_durably(&holder.join(UNFINISHED_FILE), &self.plan.metadata().image()).map_err(
+                |error| StartError::directory(holder, "write the new metadata to", error),
+            )?;
+        }
+        let mended = mend::mend(&self.survivors, &self.plan, self.gaps)?;
 
         let is_single = self.plan.members().count() == 1;
         for (number, survey) in self.plan.members() {
@@ -115,11 +189,10 @@ impl Recovery {
             let role = Role {
                 cluster: self.plan.cluster(),
                 number: if is_single { STANDALONE } else { number },
-                metadata: self.plan.metadata(),
             };
             convert(&survivor.paths, &survivor.holder, survivor.identity, &role)?;
         }
-        Ok(())
+        Ok(mended)
     }
 }
 
@@ -130,24 +203,17 @@ impl fmt::Display for Recovery {
 }
 
 /// The part that a broker plays in a new cluster.
-struct Role<'a> {
+struct Role {
     cluster: ClusterId,
     /// The broker's number, or [`STANDALONE`].
     number: u32,
-    metadata: &'a State,
 }
 
 /// Gives the locked directories of one broker their role, wherever its metadata has come from. `holder` is the directory
 /// for the metadata, and `old` the broker's identity so far.
-fn convert(
-    paths: &[PathBuf],
-    holder: &Path,
-    old: Identity,
-    role: &Role<'_>,
-) -> Result<(), StartError> {
+fn convert(paths: &[PathBuf], holder: &Path, old: Identity, role: &Role) -> Result<(), StartError> {
     let failed = |error| StartError::directory(holder, "write the new metadata to", error);
     let unfinished = holder.join(UNFINISHED_FILE);
-    write_durably(&unfinished, &role.metadata.image()).map_err(failed)?;
 
     let listed = directories::read_all(paths)?;
     let age = listed.iter().filter_map(|directory| Some(directory.identity?.age)).max();

@@ -126,6 +126,9 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     let keyring = security::open_keyring(config)?;
     let (resources, warnings) = acquire(config)?;
     inspect::check_cluster_version(&resources.directories, !config.pools.is_empty())?;
+    if config.accepts_lost_files && !config.ignores_bucket {
+        inspect::check_no_restore_point(&resources.directories)?;
+    }
     let expected = Expected {
         cluster: config.cluster.cluster_id()?.map(ClusterId),
         number: config.cluster.broker,

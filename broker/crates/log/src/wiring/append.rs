@@ -3,10 +3,11 @@
 
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::DiskState;
+use corelog_protocol::batch::BATCH_HEADER_BYTES;
 use corelog_protocol::entry::entry_bytes;
 
 use crate::Log;
-use crate::step::{AppendError, Appended, Io, NewEntry, Phase};
+use crate::step::{AppendError, Appended, Body, Io, NewEntry, Phase};
 use crate::store::reserve::{ReserveAccess, is_reserve_spent};
 
 impl Log {
@@ -18,7 +19,10 @@ impl Log {
     ) -> Result<Appended, AppendError> {
         self.check_open()?;
         let records_max = self.common.config.records_per_entry_max;
-        if entry.record_count > records_max {
+        // Only the empty batch with which a recovery skips offsets may cover more.
+        let is_empty =
+            || matches!(entry.body, Body::Bytes(body) if body.len() == BATCH_HEADER_BYTES);
+        if entry.record_count > records_max && !is_empty() {
             return Err(AppendError::TooManyRecords { records_max });
         }
 

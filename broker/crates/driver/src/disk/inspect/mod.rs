@@ -18,7 +18,7 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Offset, PartitionId, Positi
 use corelog_replica::VoteRecord;
 pub use export::{ExportedRecord, export};
 use lane::{Condition, Lane, LaneFiles, Segment, Usage};
-pub(crate) use version::check_cluster_version;
+pub(crate) use version::{check_cluster_version, check_no_restore_point};
 
 use super::{identity, recover};
 use crate::StartError;

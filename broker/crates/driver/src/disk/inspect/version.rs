@@ -1,6 +1,6 @@
-//! Refuses data whose cluster version is too old, before a start or a recovery has written to it.
+//! The refusals that need the metadata, before a start or a recovery has written to the directories.
 //!
-//! Only the metadata has that version: the identity is the same before and after `cluster upgrade`.
+//! Only the metadata has the cluster version: the identity is the same before and after `cluster upgrade`.
 
 use std::path::PathBuf;
 
@@ -19,29 +19,47 @@ use crate::disk::recover;
 /// Checks the locked directories of one broker. Missing or unreadable metadata passes, since the
 /// later steps report or repair it.
 pub(crate) fn check_cluster_version(paths: &[PathBuf], has_pools: bool) -> Result<(), StartError> {
-    let listed = directories::read_all(paths)?;
-    let Some(newest) = directories::newest(&listed) else { return Ok(()) };
+    let Some((path, state)) = find_metadata(paths)? else { return Ok(()) };
 
-    for Listed { path, identity } in listed {
-        if let Some(identity) = identity
-            && identity.directory_index == newest.metadata_directory.0
-            && let Some(state) =
-                read_metadata(&LaneFiles { directory: path, lane: LaneId::METADATA, identity })
-        {
-            let found = state.settings().version;
-            if state.is_too_old() {
-                return Err(StartError::ClusterVersionTooOld { path: path.to_owned(), found });
-            }
-            if has_pools && !state.lanes().is_empty() && found < CLUSTER_VERSION_0_5 {
-                let sentence = format!(
-                    "`pools` needs cluster version {CLUSTER_VERSION_0_5}, and the data has {found}: \
+    let found = state.settings().version;
+    if state.is_too_old() {
+        return Err(StartError::ClusterVersionTooOld { path, found });
+    }
+    if has_pools && !state.lanes().is_empty() && found < CLUSTER_VERSION_0_5 {
+        let sentence = format!(
+            "`pools` needs cluster version {CLUSTER_VERSION_0_5}, and the data has {found}: \
                      start without pools, run `corelog cluster upgrade`, and then add them."
-                );
-                return Err(ConfigError(sentence).into());
-            }
-        }
+        );
+        return Err(ConfigError(sentence).into());
     }
     Ok(())
+}
+
+/// Refuses to give up lost files while the bucket has a restore point, which may have their records.
+pub(crate) fn check_no_restore_point(paths: &[PathBuf]) -> Result<(), StartError> {
+    let found = find_metadata(paths)?;
+    let record = found.as_ref().and_then(|(_, state)| state.bucket());
+    let Some(record) = record.filter(|record| record.has_own_point()) else { return Ok(()) };
+
+    Err(ConfigError(format!(
+        "The bucket {} may have the records that --accept-lost-files gives up. `corelogd recover DIRECTORY... \
+         --dry-run` compares stopped brokers with it, and `corelogd restore` brings its records back. \
+         To give them up nevertheless, add --ignore-bucket.",
+        record.url
+    )).into())
+}
+
+/// The broker's metadata, with its directory.
+fn find_metadata(paths: &[PathBuf]) -> Result<Option<(PathBuf, State)>, StartError> {
+    let listed = directories::read_all(paths)?;
+    let Some(newest) = directories::newest(&listed) else { return Ok(None) };
+
+    Ok(listed.into_iter().find_map(|Listed { path, identity }| {
+        let identity = identity.filter(|own| own.directory_index == newest.metadata_directory.0)?;
+        let state =
+            read_metadata(&LaneFiles { directory: path, lane: LaneId::METADATA, identity })?;
+        Some((path.to_owned(), state))
+    }))
 }
 
 /// Includes the commands that are not known to be committed: the upgrade may be the last of them.

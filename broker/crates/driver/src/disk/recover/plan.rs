@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::fmt;
 
 use corelog_controller::{BrokerRecord, LaneReplica, State};
-use corelog_protocol::ids::{BrokerId, ClusterId, LaneId};
+use corelog_protocol::ids::{BrokerId, ClusterId, LaneId, Position};
 
 use super::survey::{LaneCopy, Survey};
 use crate::config::ConfigError;
@@ -90,6 +90,28 @@ impl Plan {
         (1..).zip(&self.surveys)
     }
 
+    pub fn places(&self) -> impl Iterator<Item = (LaneId, LaneReplica)> {
+        self.choices.iter().map(|choice| (choice.lane, choice.replica))
+    }
+
+    /// A line for each lane whose kept copy lacks entries that a restore point has.
+    pub fn shortfalls(&self, cuts: &[(LaneId, Position)]) -> Vec<String> {
+        let mut lines = Vec::new();
+        for &(lane, cut) in cuts {
+            let choice = self.choices.iter().find(|choice| choice.lane == lane);
+            let flaw = match choice.and_then(|choice| choice.copy) {
+                None => "is on no survivor",
+                Some(copy) if copy.position < cut || copy.position.end < cut.end => {
+                    "is older than the point"
+                }
+                Some(copy) if copy.is_damaged => "is damaged",
+                Some(_) => continue,
+            };
+            lines.push(format!("  Lane {lane} {flaw}: {}.", self.partitions_in(lane)));
+        }
+        lines
+    }
+
     /// The partitions in a lane, as `topic/number`.
     fn partitions_in(&self, lane: LaneId) -> String {
         let mut names = Vec::new();
@@ -139,9 +161,9 @@ impl Plan {
             }
 
             let flaw = match copy {
-                None => "is on no survivor. It starts empty, at offset 0",
+                None => "is on no survivor. It starts empty",
                 Some(copy) if copy.is_damaged => {
-                    "has damaged files, which `corelogd inspect` names. Its first start may need \
+                    "has damaged files, which `corelogd inspect` names. The recovery may need \
                      --accept-lost-files"
                 }
                 Some(copy) if !copy.is_complete => {
@@ -181,8 +203,7 @@ impl fmt::Display for Plan {
             true => writeln!(f, "No lane is missing, and no file is damaged.")?,
             false => writeln!(
                 f,
-                "Groups whose offsets were in such a lane go back. Reset groups that had read its \
-                 partitions, or they skip new records."
+                "Groups whose offsets were in such a lane go back, and transactions lose their records in it."
             )?,
         }
         if self.has_unknown_partitions {
@@ -196,8 +217,8 @@ impl fmt::Display for Plan {
         write!(
             f,
             "Unknown: whether the old cluster acknowledged records, commits or changes of topics \
-             and users that no survivor had got yet.\nThose are lost, and new records get their \
-             offsets. Records that were never acknowledged may appear."
+             and users that no survivor had got yet.\nThose are lost. \
+             Records that were never acknowledged may appear."
         )
     }
 }
@@ -207,7 +228,7 @@ mod tests {
     use corelog_base::io::disk::DirectoryId;
     use corelog_controller::Command;
     use corelog_controller::boot::boot_command;
-    use corelog_protocol::ids::{Epoch, Incarnation, Lsn, PartitionId, Position};
+    use corelog_protocol::ids::{Epoch, Incarnation, Lsn, PartitionId};
 
     use super::*;
 

@@ -30,6 +30,7 @@ pub(super) struct Survivor {
     /// The broker's newest identity, with `in_use` reduced to the directories that the operator has named.
     pub identity: Identity,
     pub survey: Survey,
+    pub accepts_lost_files: bool,
     inspection: Inspection,
 }
 
@@ -171,7 +172,7 @@ impl Survivor {
                 return Err(ConfigError(sentence).into());
             }
         }
-        Ok(Self { paths, holder, identity, survey, inspection })
+        Ok(Self { paths, holder, identity, survey, accepts_lost_files, inspection })
     }
 }
 

@@ -1,0 +1,113 @@
+//! Prepares the surviving lanes for the clients of the old cluster, as a restore does: gaps in the
+//! offsets, fenced producers, and groups without members. The crate `restore` has the reasons.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use corelog_controller::State;
+use corelog_log::{LogConfig, LogSettings};
+use corelog_protocol::batch::RECORDS_PER_BATCH_MAX;
+use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::message::is_state_topic;
+use corelog_restore::{Gaps, Journals, Mended};
+
+use super::offline_log::{OfflineError, OfflineLog};
+use super::plan::Plan;
+use super::survivors::Survivors;
+use crate::disk::directories;
+use crate::disk::restore::wall_now;
+use crate::process::start_error::StartError;
+
+/// A lane that the new cluster keeps on this host.
+struct LocalLane {
+    directory: PathBuf,
+    config: LogConfig,
+}
+
+/// A repetition only adds further gaps. The ends of the lanes on other hosts are unknown, so a group's
+/// offsets in them stay. If those are beyond an end, they lie in its gap.
+pub(super) fn mend(survivors: &Survivors, plan: &Plan, gaps: Gaps) -> Result<Mended, StartError> {
+    let metadata = plan.metadata();
+
+    // A group's offsets may lie in any lane, so all ends must be known before the first journal is mended.
+    let mut bounds = BTreeMap::new();
+    let mut homes = Vec::new();
+    for lane in local_lanes(survivors, plan)? {
+        let mut log = match lane.open() {
+            // The broker will not serve this lane either.
+            Err(OfflineError::Unreadable) if lane.config.accepts_lost_files => continue,
+            opened => opened.map_err(|error| lane.failed(&error))?,
+        };
+        let mut partitions = partitions_in(metadata, lane.config.lane);
+        bounds.extend(partitions.iter().filter_map(|id| Some((*id, log.open_partition(*id)?))));
+        log.finish(&gaps.batches(metadata, lane.config.lane))
+            .map_err(|error| lane.failed(&error))?;
+
+        partitions
+            .retain(|id| metadata.topic_of(*id).is_some_and(|topic| is_state_topic(&topic.name)));
+        if !partitions.is_empty() {
+            homes.push((lane, partitions));
+        }
+    }
+
+    let mut journals = Journals::new(metadata, &bounds, gaps, wall_now());
+    for (lane, partitions) in homes {
+        let failed = |error| lane.failed(&error);
+        let mut log = lane.open().map_err(failed)?;
+        for partition in partitions {
+            log.replay(partition, |header, body| journals.replay(header, body)).map_err(failed)?;
+        }
+        let batches =
+            journals.mend().map_err(|error| StartError::Runtime { sentence: error.to_string() })?;
+        log.finish(&batches).map_err(failed)?;
+    }
+    Ok(journals.mended())
+}
+
+fn local_lanes(survivors: &Survivors, plan: &Plan) -> Result<Vec<LocalLane>, StartError> {
+    let settings = LogSettings { scrub_bytes_per_second: 0, ..LogSettings::default() };
+    let mut lanes = Vec::new();
+    for (number, survey) in plan.members() {
+        let Some(survivor) = survivors.find(survey) else { continue };
+        let (cluster, incarnation) =
+            (survivor.identity.files_cluster, survivor.identity.incarnation);
+
+        for listed in directories::read_all(&survivor.paths)? {
+            let index = listed.identity.map(|identity| identity.directory_index);
+            for (lane, replica) in plan.places() {
+                if replica.broker.0 == number && Some(replica.directory.0) == index {
+                    let mut config =
+                        LogConfig::new(&settings, lane, replica.directory, cluster, incarnation, 0);
+                    config.accepts_lost_files = survivor.accepts_lost_files;
+                    config.records_per_entry_max = RECORDS_PER_BATCH_MAX;
+                    lanes.push(LocalLane { directory: listed.path.to_owned(), config });
+                }
+            }
+        }
+    }
+    Ok(lanes)
+}
+
+fn partitions_in(metadata: &State, lane: LaneId) -> Vec<PartitionId> {
+    let all = metadata.topics().values().flat_map(|topic| topic.partitions());
+    all.filter(|(_, place)| place.lane == lane).map(|(id, _)| id).collect()
+}
+
+impl LocalLane {
+    fn open(&self) -> Result<OfflineLog, OfflineError> {
+        OfflineLog::open(&self.directory, self.config.clone(), wall_now())
+    }
+
+    fn failed(&self, error: &OfflineError) -> StartError {
+        let advice = match error {
+            OfflineError::Unwritable => "Make room or mend the disk, and run this again.",
+            OfflineError::LostFile | OfflineError::Unreadable => {
+                "Put the files back and run this again, or give them up with --accept-lost-files."
+            }
+        };
+        let (lane, directory) = (self.config.lane, self.directory.display());
+        StartError::Runtime {
+            sentence: format!("Cannot recover lane {lane} in {directory}: {error}. {advice}"),
+        }
+    }
+}
