@@ -30,7 +30,7 @@ fn count(client: &Client, topic: &str) -> usize {
     client.read_to_end(topic).unwrap().map(Result::unwrap).count()
 }
 
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").args(["-rT", "--sparse=always"]).args([from, to]).status();
     assert!(copied.expect("cp runs").success());
 }

@@ -1,11 +1,11 @@
-//! `corelogd restore`.
+//! `corelogd restore`, and `corelogd recover` in a cluster with a bucket.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use corelog::bucket::{BucketIntegrity, BucketState};
+use corelog::bucket::{BucketIntegrity, BucketOperate, BucketState};
 use corelog::group::ResetTo;
 use corelog::queue::QueueConfig;
 use corelog::transaction::TransactionalConfig;
@@ -19,17 +19,20 @@ use corelog_kafka::message::{
 
 use super::{attach, await_status, checkpoint, connect, files_below, url_in, values};
 use crate::kafka_nodes::ask;
+use crate::recover::copy;
 use crate::support::{PATIENCE, eventually, real_directory, send_numbered, small_config};
+
+/// The offsets that a partition skips in a restore.
+const GAP: u64 = 1_000_000_000;
 
 /// Runs `corelogd restore` in `root`, with its bucket. Returns what it has printed: the report, or the refusal.
 pub fn restore(root: &Path, options: &str) -> Result<String, String> {
+    corelogd(root, &format!("restore {} {options}", url_in(root)))
+}
+
+fn corelogd(root: &Path, options: &str) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelogd"));
-    let output = command
-        .current_dir(root)
-        .args(["restore", &url_in(root)])
-        .args(options.split(' '))
-        .output()
-        .unwrap();
+    let output = command.current_dir(root).args(options.split(' ')).output().unwrap();
 
     let text = |bytes| String::from_utf8(bytes).unwrap();
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
@@ -127,7 +130,10 @@ fn lost_cluster_returns_with_records_users_offsets_jobs_and_whole_transactions()
         other => Err(other),
     });
     assert_eq!((values(&client, "orders"), values(&client, "prices")), (orders, prices));
-    assert_eq!(committed_offsets(&client, "billing"), offsets);
+    // The group had read three partitions to their ends, and goes on behind their gaps.
+    let restored = committed_offsets(&client, "billing");
+    assert_eq!(restored[..3], offsets[..3]);
+    assert!(restored[3..].iter().copied().eq(offsets[3..].iter().map(|old| old.advance(GAP))));
 
     let mut worker = client.queue(QueueConfig::new("jobs")).unwrap();
     let jobs = [(); 2].map(|()| worker.recv_blocking(PATIENCE).unwrap().unwrap());
@@ -140,7 +146,58 @@ fn lost_cluster_returns_with_records_users_offsets_jobs_and_whole_transactions()
 }
 
 #[test]
-fn clients_that_outlive_the_cluster_commit_no_half_transaction_and_skip_no_record() {
+fn clients_that_outlive_a_restore_commit_no_half_transaction_and_skip_no_record() {
+    clients_outlive(|root| _ = restore(root, "--data new --take-over").unwrap());
+}
+
+#[test]
+fn clients_that_outlive_a_recovery_commit_no_half_transaction_and_skip_no_record() {
+    clients_outlive(|root| {
+        fs::rename(root.join("survivor"), root.join("new")).unwrap();
+        let report = corelogd(root, "recover new --yes").unwrap();
+        assert!(report.contains("have all that restore point"), "{report}");
+        assert!(report.contains("Open transactions that abort: 1."), "{report}");
+    });
+}
+
+#[test]
+fn loss_is_refused_while_the_bucket_may_have_more_than_the_disks() {
+    let Some(root) = real_directory() else { return };
+    let root = root.path();
+    let (client, broker) = start_shop(root);
+    checkpoint(&client);
+    copy(&root.join("live"), &root.join("older"));
+    send_numbered(&client.producer(), "orders", &mut 20, 20);
+    checkpoint(&client);
+    broker.stop();
+
+    let refusal = corelogd(root, "recover older --yes").unwrap_err();
+    assert!(
+        refusal.contains("is older than the point: orders/")
+            && refusal.contains("corelogd restore"),
+        "{refusal}"
+    );
+
+    let careless = Config { accepts_lost_files: true, ..small_config(&root.join("live")) };
+    let Err(refusal) = Broker::start(careless.clone()) else {
+        panic!("it has not named the bucket")
+    };
+    assert!(refusal.to_string().contains("--ignore-bucket"), "{refusal}");
+    Broker::start(Config { ignores_bucket: true, ..careless }).unwrap().stop();
+
+    fs::remove_dir_all(root.join("live/lanes/1")).unwrap();
+    fs::remove_file(root.join("live/manifests/1.manifest")).unwrap();
+    let refusal = corelogd(root, "recover live --yes").unwrap_err();
+    assert!(refusal.contains("Lane 1 is on no survivor"), "{refusal}");
+
+    fs::rename(root.join("bucket"), root.join("unmounted")).unwrap();
+    assert!(corelogd(root, "recover older --yes").unwrap_err().contains("may have more"));
+    corelogd(root, "recover older --yes --ignore-bucket").unwrap();
+    assert_eq!(values(&start(root, "older").0, "orders").len(), 20);
+}
+
+/// `rescue` makes the directory `new`, from the bucket or from `survivor`. Both have half of a transaction.
+fn clients_outlive(rescue: fn(&Path)) {
     let Some(root) = real_directory() else { return };
     let root = root.path();
     let (client, broker) = start_shop(root);
@@ -168,6 +225,7 @@ fn clients_that_outlive_the_cluster_commit_no_half_transaction_and_skip_no_recor
         .flush_blocking()
         .unwrap();
     checkpoint(&client);
+    copy(&root.join("live"), &root.join("survivor"));
     transaction
         .send(&Record::to("orders").partition(1).value("second half"))
         .unwrap()
@@ -177,7 +235,7 @@ fn clients_that_outlive_the_cluster_commit_no_half_transaction_and_skip_no_recor
     transaction.commit_blocking().unwrap();
     broker.stop();
 
-    restore(root, "--data new --take-over").unwrap();
+    rescue(root);
     let (client, broker) = start(root, "new");
     eventually(PATIENCE, || client.admin().describe_transaction("shop"));
     let end = EndTxnRequest {
@@ -194,6 +252,9 @@ fn clients_that_outlive_the_cluster_commit_no_half_transaction_and_skip_no_recor
 
     let end = client.admin().offsets("orders", 0, Position::End).unwrap().committed_end;
     assert_eq!(committed_offsets(&client, "ahead"), [end]);
+    assert!(end.0 >= GAP);
+    let claim = BucketOperate { takes_over: true, ..BucketOperate::attach(&url_in(root)) };
+    client.admin().operate_bucket(claim).unwrap();
 
     // The id serves its next producer. A restore of the restored cluster has the records of both generations.
     let mut producer = client.transactional(TransactionalConfig::new("shop")).unwrap();
@@ -227,7 +288,7 @@ fn drill_finds_a_deleted_topic_and_leaves_the_bucket_to_its_owner() {
     let id = format!("1-{}", with_topic.point_number);
     assert!(restore(root, "--list").unwrap().contains(&format!("\n{id} ")));
     for (options, refusal) in [
-        ("--data side", "add --take-over"),
+        ("--data side", "--read-only|--take-over"),
         ("--data side --take-over --point 1-999", "no such restore point"),
         ("--data side --take-over --point 2001-01-01T00:00:00Z", "no such restore point"),
         ("--data side --read-only --topic other", "has the topic other"),

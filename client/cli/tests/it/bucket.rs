@@ -140,3 +140,43 @@ fn verify_names_the_topic_of_a_missing_pack_until_it_is_back() {
     assert_eq!(broker.json("bucket verify --wait 60s")["integrity"], "intact");
     assert_eq!(broker.client.read_to_end("orders").unwrap().map(Result::unwrap).count(), 60);
 }
+
+#[test]
+fn topics_are_listed_by_their_bytes_in_the_bucket() {
+    let Some(broker) = Single::start() else { return };
+    broker.refused("bucket topics", 1, "has no bucket");
+    broker.json("topic create small --policy compact");
+    broker.json("topic create large --partitions 2");
+    for (topic, partition) in [("small", 0), ("large", 0), ("large", 1)] {
+        let record = Record::to(topic).partition(partition).key("k").value(&[7; 10_000]);
+        broker.client.producer().send(&record).unwrap().wait().unwrap();
+    }
+    broker.json(&format!("{} --yes", broker.attach_command()));
+    broker.json("bucket checkpoint");
+
+    let topics = broker.json("bucket topics");
+    let bytes: u64 =
+        packs(&broker.bucket_path()).iter().map(|pack| pack.metadata().unwrap().len()).sum();
+    assert_eq!(
+        topics,
+        json!([{ "topic": "large", "bytes": bytes / 3 * 2 }, { "topic": "small", "bytes": bytes / 3 }])
+    );
+}
+
+#[test]
+fn deletion_of_a_topic_takes_a_point_first_or_says_that_it_could_not() {
+    let Some(broker) = Single::start() else { return };
+    broker.json(&format!("{} --yes", broker.attach_command()));
+    broker.json("bucket checkpoint");
+    broker.json("topic create saved");
+    broker.client.producer().send(&Record::to("saved").value("last")).unwrap().wait().unwrap();
+
+    assert_eq!(packs(&broker.bucket_path()).len(), 0);
+    broker.json("topic delete saved --yes");
+    assert_eq!(packs(&broker.bucket_path()).len(), 1);
+
+    broker.json("topic create unsaved");
+    broker.json("bucket detach --yes");
+    let printed = broker.run("topic delete unsaved --yes").stderr;
+    assert!(printed.contains("no restore point was taken"), "{printed}");
+}

@@ -6,9 +6,7 @@ use corelog_base::io::time::Wall;
 use corelog_controller::LaneReplica;
 use corelog_protocol::ids::{BrokerId, ClusterId};
 use corelog_protocol::message::{BucketAction, BucketOperate, OffsetsQuery, TopicSettings};
-use corelog_restore::{Mode, Request, RestoreError};
 use corelog_sim::bucket::{SimBucket, unavailable};
-use corelog_sim::restore::request;
 
 use super::reading::evicted;
 use super::scene::{EVICTION, FAILOVER, Scene, attachment};
@@ -76,16 +74,6 @@ fn empty_cluster_is_refused_a_used_bucket_and_is_told_of_restore() {
 
     let reason = scene.attach(&BucketOperate { takes_over: true, ..attachment() }).unwrap_err();
     assert!(reason.contains("corelogd restore"), "{reason}");
-}
-
-#[test]
-fn restore_takes_the_bucket_of_a_running_cluster_only_on_demand() {
-    let scene = Scene::with_bucket();
-    let request = Request { mode: Mode::TakeOver, ..request(scene.wall()) };
-
-    let refusal = scene.restore(&scene.bucket(), &request).err();
-    assert!(matches!(refusal, Some(RestoreError::OwnerSeemsAlive { .. })), "{refusal:?}");
-    assert_eq!(scene.bucket().names("claims/").len(), 1);
 }
 
 #[test]

@@ -9,4 +9,6 @@ mod planted;
 mod points;
 mod public_reports;
 mod reading;
+mod salvage;
 pub mod scene;
+mod unfit_brokers;

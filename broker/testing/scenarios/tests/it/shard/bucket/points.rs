@@ -10,9 +10,10 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
     BucketAction, BucketOperate, DeleteRecords, TRANSACTIONS_TOPIC, transaction_home,
 };
-use corelog_restore::{Mode, PointChoice, Request, RestoreError};
+use corelog_restore::{PointChoice, Request, RestoreError};
 use corelog_sim::restore::request;
 
+use super::compaction::compacted;
 use super::reading::evicted;
 use super::scene::{MOMENT, Scene};
 
@@ -81,6 +82,48 @@ fn point_has_the_records_that_are_deleted_between_its_cut_and_its_upload() {
     scene.await_point(version);
 
     assert_eq!(scene.drill().values(partition), ["trimmed"]);
+}
+
+#[test]
+fn first_attempt_succeeds_although_compaction_is_due_between_its_cut_and_its_upload() {
+    let (mut scene, _) = compacted();
+    scene.configure("max.compaction.lag.ms", "1000");
+    let attempts = |scene: &Scene| -> u64 {
+        (0..3).map(|broker| scene.cluster.shard(broker).counters().restore_point_attempts).sum()
+    };
+    let before = attempts(&scene);
+    scene.partitions.into_iter().for_each(|partition| scene.produce(partition, "k=at the cut"));
+
+    // The repeated step before keeps the lane in the attempt, as if it waited for its turn to upload.
+    let takes = Rc::new(RefCell::new(Vec::new()));
+    let seen = Rc::clone(&takes);
+    let late = (scene.cluster.metadata_leader().unwrap() + 1) % 3;
+    scene.cluster.withhold(move |said| {
+        if said.kind != FrameKind::PeerCut || said.to != late {
+            return false;
+        }
+        let message = CutMessage::decode(&said.control).unwrap().1;
+        if message == CutMessage::Do(CutStep::Take) {
+            seen.borrow_mut().push(said.clone());
+        }
+        message == CutMessage::Do(CutStep::Store)
+    });
+    let version = scene.operate(BucketAction::Checkpoint);
+    let partition = scene.partitions[late];
+    scene.produce(partition, "k=after the cut");
+
+    let take = takes.borrow()[0].clone();
+    for _ in 0..30 {
+        scene.cluster.deliver(&take);
+        scene.pass(Nanos::from_secs(1));
+    }
+    let follower = (late + 1) % 3;
+    assert!(!scene.read_at(follower, partition).values.contains(&"k=at the cut".into()));
+    scene.cluster.stop_withholding();
+    scene.await_point(version);
+
+    assert_eq!(attempts(&scene), before + 1);
+    assert_eq!(scene.drill().values(partition).last().unwrap(), "k=at the cut");
 }
 
 /// Without this wait, a busy producer would make every attempt fail.
@@ -204,21 +247,6 @@ fn restore_refuses_a_point_that_lacks_an_object_and_names_its_records() {
         Some(RestoreError::Defects { list, .. }) => assert!(list.contains("is missing"), "{list}"),
         other => panic!("{other:?}"),
     }
-}
-
-#[test]
-fn restore_that_accepts_losses_claims_nothing_if_it_lacks_a_pack_of_the_backup() {
-    let mut scene = Scene::with_bucket();
-    scene.configure("cleanup.policy", "compact");
-    scene.produce(scene.partitions[1], "key=the only value");
-    scene.checkpoint();
-    scene.bucket().tamper(&scene.objects_with("the only value")[0], None);
-
-    let mode = Mode::TakeOver;
-    let request = Request { mode, accepts_loss: true, ..request(scene.wall()) };
-    let error = scene.restore(&scene.bucket(), &request).err();
-    assert!(matches!(error, Some(RestoreError::Bucket(_))), "{error:?}");
-    assert_eq!(scene.bucket().names("claims/").len(), 1);
 }
 
 #[test]

@@ -103,9 +103,10 @@ fn restored_partition_without_records_serves_fetches_and_continues_its_offsets()
 
     let mut restored = scene.successor(PointChoice::Newest);
     restored.restart_all();
-    assert_eq!(bounds(&mut restored, partition), end..end);
+    let first_new = end + 1_000_000_000;
+    assert_eq!(bounds(&mut restored, partition), end..first_new);
     assert_eq!(restored.read_from(0, partition, end).values, [""; 0]);
-    assert_eq!(restored.produce_batch(partition, builder_of(&["next"]).finish()), Ok(end));
+    assert_eq!(restored.produce_batch(partition, builder_of(&["next"]).finish()), Ok(first_new));
 
     restored.checkpoint();
     assert_eq!(restored.drill().read_from(0, partition, end).values, ["next"]);

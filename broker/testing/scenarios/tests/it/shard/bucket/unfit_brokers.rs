@@ -1,0 +1,127 @@
+//! One broker has a wrong clock, or cannot use the bucket, or has lost its disk. No record goes on its word (I32).
+
+use std::panic::catch_unwind;
+
+use corelog_base::io::time::Nanos;
+use corelog_base::planted::{self, Bug};
+use corelog_controller::admission::AdmissionWait;
+use corelog_protocol::message::{BucketAction, TopicSettings};
+use corelog_sim::bucket::unavailable;
+use corelog_sim::cluster::number;
+
+use super::reading::evicted;
+use super::scene::{HOUR_MS, Scene, attachment};
+
+const DAY_MS: i64 = 24 * HOUR_MS.cast_signed();
+/// Long enough for a fault to count, and for the transfers.
+const HANDOVER: Nanos = Nanos::from_secs(25);
+
+impl Scene {
+    fn restart_with_clocks(&mut self, jumps_ms: [i64; 3]) {
+        (0..3).for_each(|broker| self.cluster.kill(broker));
+        for (broker, jump_ms) in jumps_ms.into_iter().enumerate() {
+            self.cluster.world(broker).now.wall.0 += jump_ms;
+            self.cluster.restart(broker);
+        }
+        self.pass(Nanos::from_secs(4));
+    }
+
+    fn leads_anything(&self, broker: usize) -> bool {
+        self.cluster.metadata_leader() == Some(broker)
+            || self.partitions.iter().any(|partition| self.leader(*partition) == broker)
+    }
+}
+
+#[test]
+fn clock_that_is_days_ahead_expires_nothing_and_gives_its_leaderships_away() {
+    let (mut scene, partition) = evicted();
+    scene.configure("retention.ms", &(3 * DAY_MS).to_string());
+    scene.produce(partition, "on the disks");
+
+    scene.restart_with_clocks([0, 4 * DAY_MS, 0]);
+    assert_eq!(scene.leader(partition), 1);
+    scene.pass(HANDOVER);
+    assert!(!scene.leads_anything(1));
+    assert_eq!(scene.values(partition), ["the first record", "on the disks"]);
+
+    scene.cluster.world(1).now.wall.0 -= 4 * DAY_MS;
+    scene.pass(HANDOVER);
+    assert_eq!(scene.leader(partition), 1);
+    assert_eq!(scene.values(partition), ["the first record", "on the disks"]);
+}
+
+#[test]
+fn broker_that_trusts_its_own_clock_is_caught() {
+    let scenario = clock_that_is_days_ahead_expires_nothing_and_gives_its_leaderships_away;
+    assert!(catch_unwind(|| planted::with(Bug::OwnClockTrusted, scenario)).is_err());
+}
+
+#[test]
+fn records_of_a_clock_that_was_behind_keep_their_age_and_expire_by_the_majority() {
+    let mut scene = Scene::new();
+    let partition = scene.partitions[1];
+    scene.configure("retention.ms", &(3 * DAY_MS).to_string());
+
+    scene.restart_with_clocks([0, -4 * DAY_MS, 0]);
+    scene.produce(partition, "fresh");
+    scene.restart_with_clocks([0, 4 * DAY_MS, 0]);
+    assert_eq!(scene.values(partition), ["fresh"]);
+
+    scene.restart_with_clocks([4 * DAY_MS, 4 * DAY_MS, 0]);
+    let query = corelog_protocol::message::OffsetsQuery::bounds(partition);
+    assert_eq!(scene.query(query).log_start.0, 1);
+}
+
+#[test]
+fn broker_without_the_bucket_leads_nothing_until_it_has_it_again() {
+    let mut scene = Scene::with_shards(&[2; 3], TopicSettings::unlimited(6), |_| {});
+    scene.attach(&attachment()).unwrap();
+    let broker = scene.cluster.metadata_leader().unwrap();
+    scene.partitions.into_iter().for_each(|partition| scene.produce(partition, "uploaded"));
+
+    scene.cluster.world(broker).bucket_fault = Some(Box::new(|order| Some(unavailable(order))));
+    scene.checkpoint();
+    scene.pass(HANDOVER);
+    assert!(!scene.leads_anything(broker));
+    assert_eq!(scene.drill().values(scene.partitions[broker]), ["uploaded"]);
+
+    scene.cluster.world(broker).bucket_fault = None;
+    scene.pass(HANDOVER);
+    assert!(scene.leads_anything(broker));
+}
+
+#[test]
+fn outage_of_the_bucket_for_all_brokers_moves_no_leadership() {
+    let mut scene = Scene::with_bucket();
+    let lanes = |scene: &Scene| scene.cluster.shard(0).view().state().lanes().to_vec();
+    let before = lanes(&scene);
+
+    scene.set_bucket_down(true);
+    scene.operate(BucketAction::Checkpoint);
+    scene.pass(HANDOVER);
+    scene.set_bucket_down(false);
+    scene.pass(HANDOVER);
+    assert_eq!(lanes(&scene), before);
+}
+
+#[test]
+fn empty_disks_give_up_no_lane_until_the_bucket_is_detached() {
+    let mut scene = Scene::with_shards(&[1; 5], TopicSettings::unlimited(5), |shard| {
+        shard.accepts_lost_files = true
+    });
+    scene.attach(&attachment()).unwrap();
+    let replicas = scene.cluster.shard(0).view().state().lanes()[0].replicas.clone();
+    let [kept, first, second] = [0, 1, 2].map(|at| replicas[at].broker.0 as usize - 1);
+
+    for broker in [first, second] {
+        scene.cluster.kill(broker);
+        scene.cluster.restart_wiped(broker);
+    }
+    scene.pass(HANDOVER);
+    let waiting = |scene: &Scene| scene.cluster.shard(kept).waiting_claims(scene.cluster.now());
+    assert!(waiting(&scene).contains(&(number(first), AdmissionWait::BucketMayHaveMore)));
+
+    scene.operate(BucketAction::Detach);
+    scene.pass(HANDOVER);
+    assert_eq!(waiting(&scene), []);
+}
