@@ -26,7 +26,7 @@ pub enum Bug {
     /// Rule of `check/history.rs` (I1): the log start passes only records that have expired.
     RetentionTooEager,
     /// A broker expires records by a clock that is ahead of the other brokers'.
-    /// Rule of `check/history.rs` (I32), with `--wrong-clocks`: no record expires before its time.
+    /// Rule of `check/history.rs` (I33), with `--wrong-clocks`: no record expires before its time.
     OwnClockTrusted,
     /// A produce is acknowledged as durable when it is written, before the flush.
     /// Rule of `check/mod.rs` (I2): the disks have a batch before its acknowledgment leaves.

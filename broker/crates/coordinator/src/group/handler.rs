@@ -186,7 +186,9 @@ impl GroupHandler<'_> {
 
     /// Writes the header with this epoch. The first header of a group fixes its beginning.
     pub fn write_header(&mut self, epoch: i32) {
-        let mut header = Header { epoch, used_at: self.cx.now.wall, ..self.group.header };
+        // A clock that is behind must not make the group look idle.
+        let used_at = self.cx.now.wall.max(self.group.header.used_at);
+        let mut header = Header { epoch, used_at, ..self.group.header };
         if self.group.is_void() {
             header.beginning = Beginning {
                 // Records that were appended earlier in this millisecond are not new.

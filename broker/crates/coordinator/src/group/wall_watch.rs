@@ -28,6 +28,12 @@ impl WallWatch {
         self.trusted_from_ms = self.trusted_from_ms.max(monotonic_ms(now) + distrust_ms);
     }
 
+    /// Another broker's clock is far behind, so the groups that it has coordinated look older than they are.
+    pub fn on_peer_behind(&mut self, now: Now, settings: &GroupSettings) {
+        self.trusted_from_ms =
+            self.trusted_from_ms.max(monotonic_ms(now) + settings.offsets_retention_ms);
+    }
+
     pub fn is_trusted(&self, now: Now) -> bool {
         self.is_steady(now) && monotonic_ms(now) >= self.trusted_from_ms
     }

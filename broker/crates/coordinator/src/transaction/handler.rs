@@ -100,7 +100,7 @@ pub struct IdHandler<'a, 'c> {
 impl IdHandler<'_, '_> {
     /// Queues the changed state for the log.
     pub fn write(&mut self) {
-        self.id.state.used_at = self.cx.now.wall;
+        self.id.state.used_at = self.cx.now.wall.max(self.id.state.used_at);
         self.cx.journal.push(self.name, Record::State(self.id.state.clone()));
         self.id.written_end = self.cx.journal.end();
     }

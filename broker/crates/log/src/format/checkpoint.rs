@@ -15,7 +15,7 @@ use super::owners::OwnersImage;
 use super::producers::ProducersImage;
 use super::tier::TierImage;
 use super::transactions::TransactionsImage;
-use super::upkeep::{Tombstones, UpkeepImage};
+use super::upkeep::{ClockStep, Tombstones, UpkeepImage};
 use super::{POSITION_MAX, u32_at};
 
 const VERSION: u32 = 5;
@@ -74,7 +74,7 @@ pub struct CheckpointImage {
 
 impl CheckpointImage {
     /// Moves the times from which waits are counted along with a clock that jumps.
-    pub fn shift_times(&mut self, jump_ms: i64) {
+    pub fn shift_times(&mut self, ClockStep { time: new_time, jump_ms, .. }: ClockStep) {
         let shift = |time: &mut i64| *time = time.saturating_add(jump_ms);
         self.producers.shift_times(jump_ms);
         self.transactions
@@ -84,7 +84,8 @@ impl CheckpointImage {
         for point in &mut self.upkeep.compactions {
             shift(&mut point.time_max);
             if let Tombstones::InGrace { since, .. } = &mut point.tombstones {
-                shift(since);
+                // A jump back may end an error that was taken for downtime. It must not shorten the grace.
+                *since = since.saturating_add(jump_ms.max(0)).min(new_time);
             }
         }
     }
@@ -186,6 +187,21 @@ mod tests {
 
     use super::*;
     use crate::format::producers::{KnownBatch, Pair};
+    use crate::format::upkeep::CompactionPoint;
+
+    #[test]
+    fn jump_back_of_the_clock_does_not_shorten_the_grace_of_tombstones() {
+        let in_grace = |since| CompactionPoint {
+            tombstones: Tombstones::InGrace { end: 1, since },
+            ..Default::default()
+        };
+        let mut image = CheckpointImage::default();
+        image.upkeep.compactions = vec![in_grace(90), in_grace(500)];
+
+        image.shift_times(ClockStep { lsn: 1, time: 100, jump_ms: -400 });
+        let shifted = image.upkeep.compactions.iter().map(|point| point.tombstones);
+        assert!(shifted.eq([90, 100].map(|since| in_grace(since).tombstones)));
+    }
 
     #[test]
     fn checkpoint_survives_a_round_trip_and_garbage_is_rejected() {

@@ -57,7 +57,7 @@ impl CheckpointHandler<'_> {
         let step =
             ClockStep { lsn: tail.next_lsn.0, time: wall, jump_ms: wall.saturating_sub(time) };
         let mut image = tail.checkpoint_image(partitions, producers);
-        image.shift_times(step.jump_ms);
+        image.shift_times(step);
 
         // A step matters while older records exist. Those in a bucket are older than the first
         // segment.

@@ -58,7 +58,7 @@ impl Replica {
         self.is_switching_disk = is_switching_disk;
     }
 
-    /// Sets the brokers that should leave the leadership to others. This one may be among them.
+    /// Sets the brokers that should not lead. This one may be among them.
     pub fn set_unfit(&mut self, brokers: &[BrokerId]) {
         brokers.clone_into(&mut self.unfit);
     }

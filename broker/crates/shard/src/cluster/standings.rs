@@ -1,5 +1,5 @@
 //! A broker alone cannot tell whether its clock is wrong, or whether the bucket fails only for it. So
-//! each broker sends its *standing* to the others once a second, and compares theirs with its own.
+//! each broker sends its *standing* to its peers once a second, and compares theirs with its own.
 //!
 //! - Its clock is *confirmed* if it is not ahead of a majority. Only then does it expire anything by age.
 //! - It is *unfit* if its clock is far from the majority's, or if the bucket fails for it and works
@@ -27,6 +27,7 @@ const SEND_EVERY: Nanos = Nanos::from_secs(1);
 const ACCESS_VALID_FOR: Nanos = Nanos::from_secs(5);
 /// Clocks agree if they are at most so many ms apart. Records can expire that much too early.
 const CLOCKS_APART_MS_MAX: i64 = 10_000;
+const FAR_BEHIND_MS: i64 = 3_600_000;
 /// A fault must last this long. After an outage of the bucket, the brokers do not recover at the same moment.
 const UNFIT_AFTER: Nanos = Nanos::from_secs(8);
 const CHECK_PAUSE: Nanos = Nanos::from_secs(2);
@@ -103,11 +104,11 @@ impl Standings {
         }
     }
 
-    /// Compares this broker with the others.
+    /// Compares this broker with its peers.
     pub fn on_tick(&mut self, cx: &Cx<'_>) -> Fitness {
         if !are_exchanged(cx) {
             // An outdated view may only seem to be from before the upgrade.
-            return Fitness { is_clock_confirmed: cx.is_view_caught_up(), unfit: Vec::new() };
+            return Fitness { is_clock_confirmed: cx.is_view_caught_up(), ..Fitness::default() };
         }
         let now = cx.now.monotonic;
         self.peers.retain(|broker, _| cx.view.broker(*broker).is_some());
@@ -123,7 +124,12 @@ impl Standings {
             unfit.push(cx.config.broker);
         }
         let is_clock_confirmed = clocks.is_own_confirmed() || is_planted(Bug::OwnClockTrusted);
-        Fitness { is_clock_confirmed, unfit }
+        Fitness {
+            is_clock_confirmed,
+            is_clock_wrong: clocks.is_own_wrong(),
+            is_peer_far_behind: clocks.lead_ms_min < -FAR_BEHIND_MS,
+            unfit,
+        }
     }
 
     /// Returns this broker's standing if it is time to send it.
@@ -187,14 +193,16 @@ impl Standings {
 
     fn compare_clocks(&self, cx: &Cx<'_>) -> Clocks {
         let all = cx.view.state().brokers().count();
-        let mut clocks = Clocks { all, agreeing: 1, ahead: 0, behind: 0 };
+        let mut clocks = Clocks { all, agreeing: 1, ahead: 0, behind: 0, lead_ms_min: 0 };
         for (standing, arrival) in self.peers.values() {
             // The monotonic clock carries the other broker's time on, so a jump of the own clock shows at once.
             let elapsed_ms = (cx.now.monotonic - *arrival).as_millis();
             let theirs = standing.wall.0.saturating_add_unsigned(elapsed_ms);
-            match theirs.saturating_sub(cx.now.wall.0) {
-                lead_ms if lead_ms > CLOCKS_APART_MS_MAX => clocks.ahead += 1,
-                lead_ms if lead_ms < -CLOCKS_APART_MS_MAX => clocks.behind += 1,
+            let lead_ms = theirs.saturating_sub(cx.now.wall.0);
+            clocks.lead_ms_min = clocks.lead_ms_min.min(lead_ms);
+            match lead_ms {
+                _ if lead_ms > CLOCKS_APART_MS_MAX => clocks.ahead += 1,
+                _ if lead_ms < -CLOCKS_APART_MS_MAX => clocks.behind += 1,
                 _ => clocks.agreeing += 1,
             }
         }
@@ -215,6 +223,8 @@ struct Clocks {
     agreeing: usize,
     ahead: usize,
     behind: usize,
+    /// The slowest clock minus this one.
+    lead_ms_min: i64,
 }
 
 impl Clocks {
@@ -224,6 +234,7 @@ impl Clocks {
     }
 
     /// The median clock is never wrong, and is confirmed. So some broker can always expire records.
+    /// In a tie the slower clocks win, since they keep records longer.
     fn is_own_wrong(&self) -> bool {
         2 * self.behind >= self.all.max(1) || 2 * self.ahead > self.all
     }

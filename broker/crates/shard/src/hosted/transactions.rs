@@ -344,6 +344,9 @@ impl CoordinatorsHandler<'_> {
         let is_tick = self.coordinators.tick_at <= now;
         if is_tick {
             self.coordinators.wall.observe(cx.now, &cx.config.groups);
+            if cx.fitness.is_peer_far_behind {
+                self.coordinators.wall.on_peer_behind(cx.now, &cx.config.groups);
+            }
             self.coordinators.tick_at = now + IDLE_TICK;
         }
 

@@ -40,7 +40,8 @@ impl Parts {
         let me = cx.config.broker;
         if fitness.unfit.contains(&me) && !cx.fitness.unfit.contains(&me) {
             let failure = self.standings.own_bucket_failure(cx.now.monotonic);
-            let reason = failure.map_or("its clock is wrong".into(), ToString::to_string);
+            let reason =
+                failure.map_or("no majority agrees with its clock".into(), ToString::to_string);
             tracing::warn!(reason, "this broker gives its leaderships to the others");
         }
         for shard in cx.other_shards() {

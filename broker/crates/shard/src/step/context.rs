@@ -43,7 +43,7 @@ impl Common {
         Self {
             ledgers: Ledgers::new(&config),
             bucket: Bucket::new(config.memory_bytes / 8),
-            fitness: Fitness { is_clock_confirmed: !config.is_clustered(), unfit: Vec::new() },
+            fitness: Fitness { is_clock_confirmed: !config.is_clustered(), ..Fitness::default() },
             config,
             view: Arc::default(),
             disk_quotas: Arc::default(),

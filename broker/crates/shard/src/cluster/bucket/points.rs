@@ -169,6 +169,10 @@ impl Points {
 }
 
 fn is_due(run: &Run<'_, '_>) -> bool {
+    // A restore finds points by their times. Such a broker soon gives up the leadership.
+    if run.cx.fitness.is_clock_wrong {
+        return false;
+    }
     let (points, interval_ms) = (&run.record.points, run.record.settings.point_interval_ms);
     points.newest.is_none_or(|newest| {
         points.wanted_at > newest.version

@@ -429,6 +429,9 @@ impl GroupsHandler<'_> {
             self.groups.paused.0 += cx.now.monotonic.since(self.groups.tick_at);
             self.groups.tick_at = cx.now.monotonic + TICK;
             self.groups.wall.observe(cx.now, &cx.config.groups);
+            if cx.fitness.is_peer_far_behind {
+                self.groups.wall.on_peer_behind(cx.now, &cx.config.groups);
+            }
         }
 
         let view = Arc::clone(cx.view);

@@ -1,4 +1,4 @@
-//! Gives one broker of a plan a wrong clock. `check/history.rs` then demands that no record expires early (I32).
+//! Gives one broker of a plan a wrong clock. `check/history.rs` then demands that no record expires early (I33).
 
 use corelog_base::io::random::Random;
 use corelog_protocol::message::CleanupPolicy;
@@ -26,7 +26,7 @@ impl Plan {
 
         // A single broker has no comparison, and takes up to a week for downtime.
         let hours: &[i64] =
-            if self.brokers == 1 { &[9_600, -9_600] } else { &[2, 96, 96, 9_600, -96] };
+            if self.brokers == 1 { &[9_600, -9_600] } else { &[2, 96, 96, 9_600, -96, -9_600] };
         let ahead_ms = pick(random, hours) * HOUR_MS;
         let broker = random.below(self.brokers as u64) as usize;
 

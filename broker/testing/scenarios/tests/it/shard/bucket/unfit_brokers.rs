@@ -1,4 +1,4 @@
-//! One broker has a wrong clock, or cannot use the bucket, or has lost its disk. No record goes on its word (I32).
+//! One broker has a wrong clock, or cannot use the bucket, or has lost its disk. No record goes on its word (I33).
 
 use std::panic::catch_unwind;
 
@@ -73,7 +73,25 @@ fn records_of_a_clock_that_was_behind_keep_their_age_and_expire_by_the_majority(
 }
 
 #[test]
-fn broker_without_the_bucket_leads_nothing_until_it_has_it_again() {
+fn offsets_that_a_slow_clock_has_stamped_do_not_expire_at_the_next_coordinator() {
+    let mut scene = Scene::with(TopicSettings::unlimited(3), |shard| {
+        shard.groups.offsets_retention_ms = 60_000
+    });
+    let (mut producer, group, partition) =
+        (scene.producer(), scene.group_at(1), scene.partitions[0]);
+    scene.produce(partition, "read");
+    scene.pass(Nanos::from_secs(61));
+
+    scene.cluster.world(1).now.wall.0 -= 9 * DAY_MS;
+    scene.stage(&mut producer, &group, partition, 1).unwrap();
+    scene.commit(&mut producer);
+    scene.pass(HANDOVER);
+    assert!(!scene.leads_anything(1));
+    assert_eq!(scene.committed_offset(&group, partition), Some(1));
+}
+
+#[test]
+fn broker_without_the_bucket_leads_nothing_until_its_access_returns() {
     let mut scene = Scene::with_shards(&[2; 3], TopicSettings::unlimited(6), |_| {});
     scene.attach(&attachment()).unwrap();
     let broker = scene.cluster.metadata_leader().unwrap();
