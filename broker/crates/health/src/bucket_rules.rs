@@ -94,8 +94,8 @@ fn check_record(round: &mut Round<'_>, record: &BucketRecord) {
             let summary = format!(
                 "this cluster has lost its bucket {url}, which gets none of its new records: {reason}"
             );
-            let advice = "move all clients to the other cluster, save the records that only this one has with \
-                `corelog topic copy`, and stop it; if this one shall go on instead, stop the other one at \
+            let advice = "move all clients to the other cluster, copy the records that only this one has (see \
+                operating/disasters.md), and stop it; if this one shall go on instead, stop the other one at \
                 once, and run `corelog bucket attach --take-over` with that URL";
             return round.add(Condition::ClusterSuperseded, "", summary, advice);
         }

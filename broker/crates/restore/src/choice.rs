@@ -116,6 +116,7 @@ async fn read(
         cluster: request.cluster,
         incarnation: request.incarnation,
         time: point.time,
+        now: request.now,
     };
     let mut random = Random::new(request.seed);
     let mut lanes = Vec::new();

@@ -34,6 +34,10 @@ pub enum RestoreError {
     )]
     ClaimLost,
     #[error(
+        "The bucket has just failed to return objects that it had returned before. Run the command again."
+    )]
+    Unsteady,
+    #[error(
         "Restore point {point} lacks objects:\n{list}\nPut them back if you can. Otherwise --accept-lost-objects \
          restores all that is intact."
     )]

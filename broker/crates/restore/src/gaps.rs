@@ -43,6 +43,11 @@ impl Gaps {
         Self { batch_offsets, batch_count: clusters_before.min(BATCHES_MAX) }
     }
 
+    /// The gaps that stand for the lost offsets of a lane whose ends are unknown.
+    pub fn longest(self) -> Self {
+        Self { batch_count: self.batch_count.min(1) * BATCHES_MAX, ..self }
+    }
+
     /// The offsets that each partition with a gap skips.
     pub fn offsets(self) -> u64 {
         self.batch_count * u64::from(self.batch_offsets)

@@ -95,6 +95,12 @@ impl<'a> Journals<'a> {
         }
     }
 
+    /// Leaves a journal as it is, since its replay is incomplete.
+    pub fn forget(&mut self, partition: PartitionId) {
+        self.groups.remove(&partition);
+        self.transactions.remove(&partition);
+    }
+
     /// Returns the batches for the journals that were replayed since the last call.
     ///
     /// # Errors

@@ -36,6 +36,7 @@ use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{
     BrokerId, ClusterId, Incarnation, LaneId, Offset, PartitionId, Position,
 };
+use corelog_protocol::message::TRANSACTIONS_TOPIC;
 pub use error::{DEFECTS_MAX, RestoreError, describe_defects};
 pub use gaps::{Gaps, NewBatch};
 pub use journals::{Journals, Mended};
@@ -153,6 +154,10 @@ pub struct NewestPoint {
     pub time: Wall,
     /// The end of each lane that has had records.
     pub cuts: Vec<(LaneId, Position)>,
+    /// The id that the next new partition would have got.
+    pub next_partition: PartitionId,
+    /// The newest of the later points, which are unusable.
+    pub passed_over: Option<(PointId, BucketError)>,
 }
 
 /// Changes nothing. `None` if the bucket has no usable point.
@@ -161,15 +166,22 @@ pub struct NewestPoint {
 /// The bucket fails.
 pub async fn newest_point(bucket: &Bucket, url: &str) -> Result<Option<NewestPoint>, BucketError> {
     let request = Request { accepts_loss: true, ..Request::read_only(url, Wall(0)) };
-    let Chosen { point, mut lanes, .. } = match choose(&bucket.at(url), &request).await {
-        Ok(chosen) => chosen,
-        Err(RestoreError::Bucket(error)) => return Err(error),
-        Err(_) => return Ok(None),
-    };
+    let Chosen { point, mut lanes, metadata, passed_over, .. } =
+        match choose(&bucket.at(url), &request).await {
+            Ok(chosen) => chosen,
+            Err(RestoreError::Bucket(error)) => return Err(error),
+            Err(_) => return Ok(None),
+        };
 
     lanes.retain(|lane| lane.partitions().any(|(_, bounds)| bounds.next_offset > Offset(0)));
     let cuts = lanes.iter().map(|lane| (lane.lane(), lane.cut())).collect();
-    Ok(Some(NewestPoint { id: point.id, time: point.time, cuts }))
+    Ok(Some(NewestPoint {
+        id: point.id,
+        time: point.time,
+        cuts,
+        next_partition: metadata.next_partition(),
+        passed_over: passed_over.into_iter().next(),
+    }))
 }
 
 /// Runs a whole restore. It can be repeated after any failure, once the files of the earlier attempt are removed.
@@ -184,21 +196,35 @@ pub async fn restore(
     assert!(request.directory_count > 0);
     let bucket = &bucket.at(&request.url);
 
-    // Neither a mistake in the request nor a damaged object must cost the former owner its bucket.
-    // So a trial reads everything before the claim. Only the second choice counts: the former owner
-    // deletes no objects once it has seen the claim.
-    let mut generation = None;
-    if request.mode == Mode::TakeOver {
-        let chosen = choose(bucket, request).await?;
-        let (newest, founder) = (chosen.newest, chosen.record.founder);
-        output.on_progress(Progress::Trying);
-        copy_point(bucket, request, chosen, None, &mut Trial).await?;
-
-        let claimed = claim_next(bucket, request, newest, founder).await?;
-        output.on_progress(Progress::Claimed { generation: claimed });
-        generation = Some(claimed);
+    let chosen = choose(bucket, request).await?;
+    if request.mode == Mode::ReadOnly {
+        return copy_point(bucket, request, chosen, None, output).await;
     }
-    copy_point(bucket, request, choose(bucket, request).await?, generation, output).await
+
+    // Neither a mistake in the request nor a damaged object must cost the former owner its bucket.
+    // So a trial reads everything before the claim.
+    let (newest, founder) = (chosen.newest, chosen.record.founder);
+    output.on_progress(Progress::Trying);
+    let trial = copy_point(bucket, request, chosen, None, &mut Trial).await?;
+
+    let generation = claim_next(bucket, request, newest, founder).await?;
+    output.on_progress(Progress::Claimed { generation });
+
+    // Only the second choice counts: the former owner deletes no objects once it has seen the claim.
+    let chosen = choose(bucket, request).await?;
+    let restored = copy_point(bucket, request, chosen, Some(generation), output).await?;
+
+    // The operator has accepted lasting losses, and no passing fault of the store.
+    let is_known = |defect: &Defect| {
+        trial
+            .defects
+            .iter()
+            .any(|old| (old.object, &old.offsets) == (defect.object, &defect.offsets))
+    };
+    if restored.point < trial.point || !restored.defects.iter().all(is_known) {
+        return Err(RestoreError::Unsteady);
+    }
+    Ok(restored)
 }
 
 /// `generation`: that of the new cluster's claim, if it has one.
@@ -267,7 +293,11 @@ fn concerns(request: &Request, defect: &Defect, metadata: &State) -> bool {
     if !is_listed_fully {
         return topic.partitions().any(|(_, place)| place.lane == defect.lane);
     }
-    defect.offsets.iter().any(|(id, _)| topic.index_of(id.without_queue_state()).is_some())
+
+    // A lost decision aborts a transaction that was committed.
+    let mut topics =
+        defect.offsets.iter().filter_map(|(id, _)| metadata.topic_of(id.without_queue_state()));
+    topics.any(|other| other.id == topic.id || *other.name == *TRANSACTIONS_TOPIC)
 }
 
 fn directory_of(lane: LaneId, request: &Request) -> DirectoryId {

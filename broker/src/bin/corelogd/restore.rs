@@ -149,7 +149,8 @@ fn report(restored: &Restored, only: Option<&str>) -> String {
         let list = describe_defects(&restored.defects, &restored.metadata, DEFECTS_MAX);
         lines.push(format!(
             "Readers get an error for the records of these objects:\n{list}\nA key whose latest record is lost \
-             has its older value. Groups and queues that have lost state may deliver records again."
+             has its older value. Groups and queues that have lost state may deliver records again.\nAfter a loss in \
+             __transactions, a transaction that was ending at the point may be incomplete."
         ));
     }
     lines.join("\n")

@@ -164,7 +164,7 @@ fn topics_are_listed_by_their_bytes_in_the_bucket() {
 }
 
 #[test]
-fn deletion_of_a_topic_takes_a_point_first_or_says_that_it_could_not() {
+fn deletion_of_a_topic_takes_a_point_first_or_warns() {
     let Some(broker) = Single::start() else { return };
     broker.json(&format!("{} --yes", broker.attach_command()));
     broker.json("bucket checkpoint");

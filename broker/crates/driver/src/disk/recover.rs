@@ -114,7 +114,7 @@ impl Recovery {
         let unknown = |cause: String| {
             ConfigError(format!(
                 "The bucket {url} may have more than these disks, but {cause}. Nothing was changed. Check its mount, \
-                 or the credentials in the environment. If it is lost, add --ignore-bucket."
+                 or the credentials in the environment. If that does not help, add --ignore-bucket."
             ))
         };
 
@@ -123,11 +123,14 @@ impl Recovery {
             .map_err(|error| unknown(format!("it cannot be read ({error})")))?
             .ok_or_else(|| unknown("it shows no usable restore point".into()))?;
 
-        let mut shortfalls = self.plan.shortfalls(&point.cuts);
+        let mut shortfalls = self.plan.shortfalls(&point);
         if point.id.generation > record.generation {
             shortfalls.push("  The bucket was claimed again after the time of these disks.".into());
         }
         if shortfalls.is_empty() {
+            if let Some((later, cause)) = point.passed_over {
+                return Err(unknown(format!("its restore point {later} is unusable ({cause})")));
+            }
             return Ok(Some(format!(
                 "These disks have all that restore point {} of the bucket has.",
                 point.id

@@ -99,7 +99,7 @@ impl Stretch {
         Ok(stretch)
     }
 
-    /// Everything between the readable catalogs `before` and `after` counts as lost.
+    /// The offsets between the readable catalogs in `before` and `after` count as lost.
     pub fn between(
         before: &[Listed],
         after: &[Listed],

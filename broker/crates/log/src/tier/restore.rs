@@ -32,6 +32,7 @@ use crate::format::segment_header::SegmentHeader;
 use crate::format::tier::TierImage;
 use crate::format::upkeep::Tombstones;
 use crate::format::{checkpoint, footer, name};
+use crate::state::clock::is_downtime;
 use crate::state::epochs::Epochs;
 use crate::step::{Body, NO_PARTITION, PartitionBounds};
 use crate::store::footer::footer_blocks;
@@ -45,8 +46,9 @@ const SEGMENT_BYTES: usize = 64 << 20;
 pub struct RestoreTarget {
     pub cluster: ClusterId,
     pub incarnation: Incarnation,
-    /// The append time of the entries that the restore adds: that of the point.
+    /// The times of the point, and of the restore.
     pub time: Wall,
+    pub now: Wall,
 }
 
 #[derive(Debug)]
@@ -76,8 +78,9 @@ pub struct LaneRestore {
     /// First LSN and sequence of the next segment.
     first_lsn: Lsn,
     sequence: u64,
-    /// LSN of the next entry that the restore adds.
+    /// LSN and time of the next entry that the restore adds.
     next_lsn: Lsn,
+    append_time: Wall,
     random: Random,
 }
 
@@ -113,7 +116,14 @@ impl LaneRestore {
         let first = state.epochs.first().filter(|_| state.epochs.iter().all(is_below_cut));
         let first_lsn = Lsn(first.ok_or_else(damaged)?.first_lsn);
 
+        // A gap in the offsets must not expire before the new records. After a longer pause the lane
+        // records a jump of its clock, which keeps an entry with the point's time young.
+        let pause_ms = target.now.0.saturating_sub(target.time.0);
+        let append_time =
+            if is_downtime(pause_ms, &state.upkeep.clock_steps) { target.now } else { target.time };
+
         Ok(Self {
+            append_time,
             bucket: bucket.clone(),
             folder,
             target,
@@ -295,7 +305,7 @@ impl LaneRestore {
             lsn: self.next_lsn,
             epoch: self.epochs.last(),
             base_offset,
-            append_time: self.target.time.0,
+            append_time: self.append_time.0,
             lane: self.folder.lane,
         };
         self.next_lsn = header.next_lsn();

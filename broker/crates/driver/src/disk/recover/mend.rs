@@ -38,6 +38,12 @@ pub(super) fn mend(survivors: &Survivors, plan: &Plan, gaps: Gaps) -> Result<Men
             Err(OfflineError::Unreadable) if lane.config.accepts_lost_files => continue,
             opened => opened.map_err(|error| lane.failed(&error))?,
         };
+        if plan.starts_empty(lane.config.lane) {
+            for batch in gaps.longest().batches(metadata, lane.config.lane) {
+                log.append(&batch).map_err(|error| lane.failed(&error))?;
+            }
+        }
+
         let mut partitions = partitions_in(metadata, lane.config.lane);
         bounds.extend(partitions.iter().filter_map(|id| Some((*id, log.open_partition(*id)?))));
         log.finish(&gaps.batches(metadata, lane.config.lane))
@@ -55,7 +61,12 @@ pub(super) fn mend(survivors: &Survivors, plan: &Plan, gaps: Gaps) -> Result<Men
         let failed = |error| lane.failed(&error);
         let mut log = lane.open().map_err(failed)?;
         for partition in partitions {
-            log.replay(partition, |header, body| journals.replay(header, body)).map_err(failed)?;
+            match log.replay(partition, |header, body| journals.replay(header, body)) {
+                Err(OfflineError::Unreadable) if lane.config.accepts_lost_files => {
+                    journals.forget(partition)
+                }
+                replayed => replayed.map_err(failed)?,
+            }
         }
         let batches =
             journals.mend().map_err(|error| StartError::Runtime { sentence: error.to_string() })?;

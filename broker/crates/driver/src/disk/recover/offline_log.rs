@@ -127,7 +127,8 @@ impl OfflineLog {
         Ok(())
     }
 
-    fn append(&mut self, batch: &NewBatch) -> Result<(), OfflineError> {
+    pub fn append(&mut self, batch: &NewBatch) -> Result<(), OfflineError> {
+        self.open_partition(batch.partition);
         let entry = NewEntry {
             kind: EntryKind::Batch.to_wire(),
             partition: batch.partition,

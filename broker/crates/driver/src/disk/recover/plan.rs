@@ -7,7 +7,8 @@ use std::cmp::Reverse;
 use std::fmt;
 
 use corelog_controller::{BrokerRecord, LaneReplica, State};
-use corelog_protocol::ids::{BrokerId, ClusterId, LaneId, Position};
+use corelog_protocol::ids::{BrokerId, ClusterId, LaneId, PartitionId};
+use corelog_restore::NewestPoint;
 
 use super::survey::{LaneCopy, Survey};
 use crate::config::ConfigError;
@@ -23,8 +24,8 @@ pub(super) struct Plan {
     /// In the order of the lanes.
     choices: Vec<Choice>,
     metadata: State,
-    /// Lanes have partitions that no survivor's metadata knows.
-    has_unknown_partitions: bool,
+    /// No survivor's metadata knows the partitions from this id on, although lanes may have some.
+    known_partition_end: PartitionId,
 }
 
 /// The place of one lane.
@@ -72,9 +73,9 @@ impl Plan {
 
         let partition_end = surveys.iter().map(|survey| survey.partition_end).max();
         let partition_end = partition_end.unwrap_or(old.next_partition());
-        let has_unknown_partitions = partition_end > old.next_partition();
+        let known_partition_end = old.next_partition();
         metadata.give_up_partitions_below(partition_end);
-        Ok(Self { surveys, choices, metadata, has_unknown_partitions })
+        Ok(Self { surveys, choices, metadata, known_partition_end })
     }
 
     pub fn cluster(&self) -> ClusterId {
@@ -94,10 +95,17 @@ impl Plan {
         self.choices.iter().map(|choice| (choice.lane, choice.replica))
     }
 
+    pub fn starts_empty(&self, lane: LaneId) -> bool {
+        self.choices.iter().any(|choice| choice.lane == lane && choice.copy.is_none())
+    }
+
     /// A line for each lane whose kept copy lacks entries that a restore point has.
-    pub fn shortfalls(&self, cuts: &[(LaneId, Position)]) -> Vec<String> {
+    pub fn shortfalls(&self, point: &NewestPoint) -> Vec<String> {
         let mut lines = Vec::new();
-        for &(lane, cut) in cuts {
+        if self.known_partition_end < point.next_partition {
+            lines.push("  The survivors' metadata lacks topics or partitions.".into());
+        }
+        for &(lane, cut) in &point.cuts {
             let choice = self.choices.iter().find(|choice| choice.lane == lane);
             let flaw = match choice.and_then(|choice| choice.copy) {
                 None => "is on no survivor",
@@ -206,7 +214,7 @@ impl fmt::Display for Plan {
                 "Groups whose offsets were in such a lane go back, and transactions lose their records in it."
             )?,
         }
-        if self.has_unknown_partitions {
+        if self.metadata.next_partition() > self.known_partition_end {
             writeln!(
                 f,
                 "Some partitions are newer than the metadata, which has no topic for them. They \
@@ -228,7 +236,7 @@ mod tests {
     use corelog_base::io::disk::DirectoryId;
     use corelog_controller::Command;
     use corelog_controller::boot::boot_command;
-    use corelog_protocol::ids::{Epoch, Incarnation, Lsn, PartitionId};
+    use corelog_protocol::ids::{Epoch, Incarnation, Lsn, Position};
 
     use super::*;
 

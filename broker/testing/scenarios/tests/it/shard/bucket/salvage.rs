@@ -1,5 +1,6 @@
 //! Restores from a damaged bucket, and the offsets that follow a restore.
 
+use corelog_base::io::time::Wall;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{BucketOperate, TopicCreate, TopicSettings};
 use corelog_restore::{Mode, PointChoice, Request, RestoreError};
@@ -126,7 +127,10 @@ fn consumer_that_has_read_beyond_the_point_gets_every_new_record() {
     scene.produce(partition, "old");
     let point = PointChoice::Exactly(scene.checkpoint());
 
-    let mut restored = scene.successor(point);
+    // Two simulated brokers would draw the same names for their objects, so the first gets a copy.
+    let first = take_over(&scene, false);
+    let mut restored = scene.restore(&scene.bucket().snapshot(), &first).unwrap();
+    restore_files(&scene.bucket(), &first).unwrap();
     for partition in [partition, empty] {
         ["new 1", "new 2", "new 3"].iter().for_each(|text| restored.produce(partition, text));
         assert_eq!(restored.read_from(0, partition, 3).values, ["new 1", "new 2", "new 3"]);
@@ -161,4 +165,34 @@ fn queue_and_compaction_go_on_behind_the_gap() {
     (0..3).for_each(|_| restored.evict(cache));
     restored.pass(FAILOVER);
     assert_eq!(restored.values(cache), ["b=needle", "c=third", "d=later", "a=new"]);
+}
+
+#[test]
+fn gap_outlasts_the_records_that_have_expired_since_the_point() {
+    let (mut scene, _) = with_cache();
+    let partition = scene.partitions[1];
+    scene.configure("retention.ms", &HOUR_MS.to_string());
+    scene.checkpoint();
+
+    for hours in [2, 240] {
+        let now = Wall(scene.wall().0 + hours * HOUR_MS.cast_signed());
+        let request = Request { now, ..take_over(&scene, false) };
+        let mut restored = scene.restore(&scene.bucket().snapshot(), &request).unwrap();
+        restored.produce(partition, "new");
+        restored.pass(FAILOVER);
+        assert_eq!(restored.read_from(0, partition, 50).values, ["new"]);
+    }
+}
+
+#[test]
+fn restored_broker_serves_its_lost_marks_and_gaps_after_compaction() {
+    let (scene, cache) = with_cache();
+    let bucket = with_changed_pack(&scene, |pack, second| pack[second + 100] ^= 1);
+    let mut restored = scene.restore(&bucket, &take_over(&scene, true)).unwrap();
+
+    restored.produce(cache, "a=new");
+    (0..3).for_each(|_| restored.evict(cache));
+    let reading = restored.read_at(0, cache);
+    assert_eq!(reading.values, ["c=third", "d=later", "a=new"]);
+    assert_eq!(reading.corrupt_count, 1);
 }
