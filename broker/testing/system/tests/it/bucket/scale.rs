@@ -178,7 +178,8 @@ fn read_through_kafka(brokers: &Brokers, client: &Client, topic: &str) -> Result
     let at = brokers.index_of(leader).context("no leader")?;
     let mut connection = Connection::open(brokers.kafka_addresses()[at], "reader")?;
 
-    let end = connection.end_offset(topic)?;
+    // The gap of a restore follows the last record.
+    let end = connection.end_offset(topic)? % 1_000_000_000;
     let mut offset = 0;
     let mut numbers = Vec::new();
     while offset < end {
