@@ -111,7 +111,8 @@ fn effect(key: ConfigKey) -> &'static str {
              with `false` is still uploaded."
         }
         ConfigKey::DEAD_LETTER_GROUP_ENABLE => {
-            "With `false`, no queue or share group writes dead letters to the topic."
+            "With `false`, no queue or share group writes dead letters to the topic. If `true` is set \
+             explicitly, brokers add partitions where dead letters need them, which moves keys."
         }
         ConfigKey::LOCAL_RETENTION_BYTES => {
             "Bytes that the disks keep of each partition, up to a segment more. -2 and -1 are \

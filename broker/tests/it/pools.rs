@@ -16,8 +16,8 @@ use corelog_protocol::message::ClientList;
 use crate::bucket::restore::restore;
 use crate::bucket::{attach, checkpoint, url_in, values};
 use crate::support::{
-    PATIENCE, builder, connect, eventually, greet, real_directory, send_numbered, small_config,
-    with_shards,
+    PATIENCE, builder, connect, eventually, greet, real_directory, reserve_address, send_numbered,
+    small_config, with_shards,
 };
 
 /// The name of the only client that uses the pool's topic.
@@ -172,4 +172,23 @@ fn reserved_directory_gets_the_lanes_of_its_pool_and_loses_the_others() {
         loads.into_iter().flatten().find(|load| load.records_in > 0).ok_or("no load")
     });
     assert_eq!((load.topic.as_str(), load.shard.0), ("ticks", 1));
+}
+
+#[test]
+fn running_producer_leaves_a_shard_that_a_restart_has_reserved() {
+    let Some(root) = real_directory() else { return };
+    let config = Config { listen: reserve_address(), ..pooled(root.path()) };
+    let broker = Broker::start(Config { pools: Vec::new(), ..config.clone() }).unwrap();
+    let stranger = client(&[broker.address()], "stranger");
+    stranger.admin().create_topic("bulk", 4).unwrap();
+    send_numbered(&stranger.producer(), "bulk", &mut 0, 40);
+    broker.stop();
+
+    let broker = Broker::start(config).unwrap();
+    let forwarded = || broker.counters().total("requests_forwarded");
+    eventually(PATIENCE, || {
+        let before = forwarded();
+        send_numbered(&stranger.producer(), "bulk", &mut 0, 40);
+        (forwarded() == before).then_some(()).ok_or("records still cross the pool's shard")
+    });
 }

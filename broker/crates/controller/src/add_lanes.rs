@@ -43,18 +43,21 @@ pub(crate) fn replication_factor(state: &State) -> usize {
 /// Nothing is added once there are as many lanes as shards, however the leaders are spread. A broker without replicas is
 /// new or about to be removed, and is left to the operator.
 pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation> {
-    let has_replicas = |id| state.lanes().iter().any(|lane| lane.replica(id).is_some());
     let wanted =
         |record: &BrokerRecord| usize::from(record.layout().ordinary_shards().min(FIRST_LANES_MAX));
     let layout = broker.layout();
     let led = state.lanes_for(None).filter(|lane| lane.preferred_leader() == broker.id);
     let mut leading: BTreeSet<_> = led.map(|lane| lane.shard_in(layout)).collect();
-    if leading.len() >= wanted(broker) || !has_replicas(broker.id) {
+    if leading.len() >= wanted(broker) || !has_replicas(state, broker.id) {
         return None;
     }
 
-    let others = state.brokers().filter(|other| other.id != broker.id && has_replicas(other.id));
-    if state.lanes_for(None).count() >= others.chain([broker]).map(wanted).sum() {
+    let others =
+        state.brokers().filter(|other| other.id != broker.id && has_replicas(state, other.id));
+    let has_enough = state.lanes_for(None).count() >= others.chain([broker]).map(wanted).sum();
+    // All lanes of a shard may have been given to pools.
+    let reached: BTreeSet<_> = state.lanes_for(None).map(|lane| lane.shard_in(layout)).collect();
+    if has_enough && reached.len() >= wanted(broker) {
         return None;
     }
 
@@ -85,7 +88,8 @@ pub fn for_topic(
         return None;
     }
 
-    let brokers = settled_brokers(state, observed)?;
+    let mut brokers = brokers_for_new_lanes(state, observed);
+    brokers.retain(|broker| has_replicas(state, broker.id));
     spread(state, observed.usage, limits, &brokers, None, useful.min(shard_total(&brokers, None)))
 }
 
@@ -125,7 +129,7 @@ pub(crate) fn spread(
     }
 
     let bytes = limits.bytes_per_replica.min(SPREAD_BYTES_PER_REPLICA);
-    have_room(state, usage, brokers, &lanes, bytes).then(|| command(first, lanes))
+    have_room(state, usage, pool, brokers, &lanes, bytes).then(|| command(first, lanes))
 }
 
 /// The broker on which the new lane's shard leads the fewest lanes, and then the one that leads the fewest per core.
@@ -150,11 +154,37 @@ pub(crate) fn shard_total(brokers: &[&BrokerRecord], pool: Option<PoolName>) -> 
     brokers.iter().map(|broker| usize::from(broker.layout().shard_count(pool))).sum()
 }
 
+/// A broker without replicas is new, or about to be removed.
+fn has_replicas(state: &State, broker: BrokerId) -> bool {
+    state.lanes().iter().any(|lane| lane.replica(broker).is_some())
+}
+
+/// The brokers for lanes that cannot wait.
+///
+/// A single absent broker counts too, since the lanes have quorums without it. Otherwise a topic
+/// that is created during a rolling restart would miss that broker's cores and its rack for good.
+pub(crate) fn brokers_for_new_lanes<'a>(
+    state: &'a State,
+    observed: Observed<'a>,
+) -> Vec<&'a BrokerRecord> {
+    if observed.cluster.is_none() {
+        return vec![observed.own];
+    }
+
+    let mut brokers: Vec<_> = observed.candidates(state).collect();
+    let is_absent = |broker: &&BrokerRecord| {
+        brokers.iter().all(|present| present.id != broker.id) && has_replicas(state, broker.id)
+    };
+    let absent: Vec<_> = state.brokers().filter(is_absent).collect();
+    if absent.len() == 1 && replication_factor(state) >= 3 {
+        brokers.extend(absent);
+    }
+    brokers
+}
+
 /// The brokers that get lanes for partitions. `None` while one of them is away.
 fn settled_brokers<'a>(state: &'a State, observed: Observed<'a>) -> Option<Vec<&'a BrokerRecord>> {
-    // A broker without replicas is new or about to be removed.
-    let has_replicas =
-        |broker: &&BrokerRecord| state.lanes().iter().any(|lane| lane.replica(broker.id).is_some());
+    let has_replicas = |broker: &&BrokerRecord| has_replicas(state, broker.id);
     let brokers: Vec<&BrokerRecord> = match observed.cluster {
         Some(_) => observed.candidates(state).filter(has_replicas).collect(),
         None => vec![observed.own],
@@ -166,6 +196,7 @@ fn settled_brokers<'a>(state: &'a State, observed: Observed<'a>) -> Option<Vec<&
 fn have_room(
     state: &State,
     usage: &Usage,
+    pool: Option<PoolName>,
     brokers: &[&BrokerRecord],
     lanes: &[Arc<[LaneReplica]>],
     bytes_per_replica: u64,
@@ -174,7 +205,8 @@ fn have_room(
         let new = lanes.iter().filter(|set| set.iter().any(|replica| replica.broker == broker.id));
         let needed = bytes_per_replica.saturating_mul(new.count() as u64);
         let disks = usage.disks(state, broker);
-        disks.0.iter().map(|disk| disk.free_bytes).fold(0, u64::saturating_add) >= needed
+        let suitable = disks.0.iter().filter(|disk| !disks.is_misplaced(pool, disk));
+        suitable.map(|disk| disk.free_bytes).fold(0, u64::saturating_add) >= needed
     })
 }
 
@@ -227,7 +259,7 @@ pub fn for_many_partitions(
         grown.apply(&Command::LanesAdd { first: LaneId(count + 1), lanes: sets });
     }
 
-    have_room(state, observed.usage, &leaders, &lanes, limits.bytes_per_replica)
+    have_room(state, observed.usage, None, &leaders, &lanes, limits.bytes_per_replica)
         .then_some(Command::LanesAdd { first, lanes })
 }
 
@@ -336,6 +368,21 @@ mod tests {
         assert_eq!(for_idle_shards(&state, &broker(4)), Some(add));
         let joined = BrokerRecord::for_test(BrokerId(2), 8);
         assert_eq!(for_idle_shards(&state, &joined), None);
+    }
+
+    #[test]
+    fn shard_whose_lanes_were_all_given_to_a_pool_gets_a_new_one() {
+        let mut state = State::default();
+        let broker = BrokerRecord::for_test(BrokerId(1), 2);
+        state.apply(&boot_command(&[&broker], 2, 1));
+        for lane in [2, 4].map(LaneId) {
+            assert_eq!(for_idle_shards(&state, &broker), None);
+            state.apply(&Command::LaneGive { lane, pool: "fast".parse().ok() });
+        }
+        assert_eq!(
+            for_idle_shards(&state, &broker),
+            Some(Operation::AddLanes { broker: broker.id, up_to: LaneId(6) })
+        );
     }
 
     #[test]

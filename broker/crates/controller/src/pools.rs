@@ -9,7 +9,7 @@ use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_protocol::ids::LaneId;
 use corelog_protocol::pool::PoolName;
 
-use crate::add_lanes::{LaneLimits, shard_total, spread};
+use crate::add_lanes::{LaneLimits, brokers_for_new_lanes, shard_total, spread};
 use crate::{BrokerRecord, Command, Observed, State};
 
 /// The next command that gives each shard of a pool a lane to lead, or records a listed lane.
@@ -17,10 +17,11 @@ pub fn next_command(state: &State, observed: Observed<'_>, limits: LaneLimits) -
     if state.settings().version < CLUSTER_VERSION_0_5 || state.lanes().is_empty() {
         return None;
     }
-    let (all, available): (Vec<&BrokerRecord>, Vec<&BrokerRecord>) = match observed.cluster {
-        Some(_) => (state.brokers().collect(), observed.candidates(state).collect()),
-        None => (vec![observed.own], vec![observed.own]),
+    let all: Vec<&BrokerRecord> = match observed.cluster {
+        Some(_) => state.brokers().collect(),
+        None => vec![observed.own],
     };
+    let available = brokers_for_new_lanes(state, observed);
     let add = |pool, wanted| spread(state, observed.usage, limits, &available, pool, wanted);
 
     // If brokers list a lane in different pools, the last one wins, and the health reports that.

@@ -331,14 +331,15 @@ impl State {
 
     /// Builds the command that gives a dead-letter topic a partition in this lane. A new topic keeps its records for ever.
     ///
-    /// A topic that brokers may not grow later is created with a partition in every lane, except those made for other pools.
+    /// A new topic without the suffix also gets every ordinary lane, since brokers of release 0.4.0 do not grow it.
     pub fn topic_extend(&self, name: &str, lane: LaneId) -> Result<Command, Outcome> {
-        let pool = self.lane(lane).ok_or(Outcome::Invalid)?.class.purpose.made_for();
+        self.lane(lane).ok_or(Outcome::Invalid)?;
 
         let is_new = self.topic(name).is_none();
+        let mut configs = TopicConfigs::of(TopicSettings::unlimited(1));
         let added = if is_new && !name.ends_with(DEAD_LETTER_SUFFIX) {
-            let is_open =
-                |lane: &&LaneRecord| [None, pool].contains(&lane.class.purpose.made_for());
+            configs.declare_dead_letters();
+            let is_open = |other: &&LaneRecord| other.id == lane || other.pool().is_none();
             self.lanes.iter().filter(is_open).map(|lane| lane.id).collect()
         } else {
             vec![lane]
@@ -346,7 +347,7 @@ impl State {
         let count = added.len() as u32;
 
         let mut command = match self.topic(name) {
-            None => self.topic_create(name, TopicSettings::unlimited(count))?,
+            None => self.topic_create_with(name, count, configs.clone())?,
             Some(topic) if topic.partition_in(lane).is_some() => return Err(Outcome::TopicExists),
             // The sender has checked this too, but its view may be older.
             Some(topic) if !topic.grows_for_dead_letters() => return Err(Outcome::Invalid),
@@ -357,7 +358,6 @@ impl State {
         };
 
         // The sender repeats its request, so a command that must fail would fill the log.
-        let configs = TopicConfigs::of(TopicSettings::unlimited(count));
         if !self.has_room_for(count) || is_new && !self.has_room_for_topic(&configs) {
             return Err(Outcome::LimitReached);
         }

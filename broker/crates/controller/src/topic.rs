@@ -334,9 +334,10 @@ impl Topic {
         }
     }
 
-    /// Whether brokers may add partitions for dead letters. That moves keys, so the topic must opt in by its name.
+    /// Whether brokers may add partitions for dead letters. That moves keys, so the topic must opt in by its name, or by a config.
     pub fn grows_for_dead_letters(&self) -> bool {
-        self.name.ends_with(DEAD_LETTER_SUFFIX)
+        let is_declared = self.configs.get(ConfigKey::DEAD_LETTER_GROUP_ENABLE) == Some("true");
+        (self.name.ends_with(DEAD_LETTER_SUFFIX) || is_declared)
             && !self.settings.cleanup.policy.compacts()
             && !self.has_ordered_queue
     }

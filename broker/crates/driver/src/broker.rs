@@ -51,7 +51,7 @@ use crate::net::name_resolution::{
 };
 use crate::net::open_files::ConnectionLimits;
 use crate::net::port;
-use crate::process::housekeeping::HousekeepingPin;
+use crate::process::housekeeping::{self, HousekeepingPin};
 use crate::process::monitor::Monitor;
 use crate::process::periodic_thread::PeriodicThread;
 use crate::process::start::{Prepared, Resources};
@@ -196,6 +196,7 @@ impl Driver {
         broker.age_thread =
             broker.start_age_thread(directories, number).map_err(StartError::thread)?;
         log_layout(config, &sizing, is_pinned);
+        housekeeping::warn_of_shared_pool_cores(config, &cores);
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
             io = %io_backend, "broker ready");
         let monitor_thread =

@@ -30,7 +30,12 @@ pub fn apply(round: &mut Round<'_>) {
             "{} has pools, for which the cluster's version is too old",
             round.broker(facts.me)
         );
-        round.add(Condition::PoolMissing, facts.me, summary, "run `corelog cluster upgrade`");
+        round.add(
+            Condition::PoolMissing,
+            facts.me,
+            summary,
+            "run `corelog cluster upgrade`, or restart that broker without `pools`",
+        );
     }
 
     for broker in facts.view.brokers_or_single() {

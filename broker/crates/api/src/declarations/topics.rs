@@ -47,10 +47,7 @@ declare!(TopicCreate {
         // A hidden topic must get the same answer as a missing one.
         let is_in_pool = |name: &str| {
             let topic = check.metadata.topic(name).filter(|_| check.topic(Describe, name).is_ok());
-            let assignments = topic.into_iter().flat_map(|topic| &topic.assignments);
-            let mut lanes =
-                assignments.filter_map(|assignment| check.metadata.lane(assignment.lane));
-            lanes.any(|lane| lane.pool().is_some())
+            topic.is_some_and(|topic| check.metadata.reaches_pool(topic))
         };
         let value_of = |name| create.configs.iter().find(|config| config.name == name);
         let uses_pool = value_of(POOL_CONFIG).is_some()

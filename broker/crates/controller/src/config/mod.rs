@@ -134,6 +134,11 @@ impl TopicConfigs {
         self.get(ConfigKey::POOL)?.parse().ok()
     }
 
+    /// Lets brokers add partitions for dead letters, whatever the name of the topic.
+    pub(crate) fn declare_dead_letters(&mut self) {
+        self.set(ConfigKey::DEAD_LETTER_GROUP_ENABLE, "true".into());
+    }
+
     pub fn set_pool(&mut self, pool: PoolName) {
         self.set(ConfigKey::POOL, pool.as_str().into());
     }

@@ -8,13 +8,21 @@ use corelog_protocol::ids::LaneId;
 use corelog_protocol::pool::{LaneClass, LanePurpose, PoolName};
 
 use super::{Outcome, State};
-use crate::LaneRecord;
+use crate::{LaneRecord, Topic};
 
 impl State {
     /// The lanes that take new partitions of a pool's topics, or with `None` of all other topics.
     pub fn lanes_for(&self, pool: Option<PoolName>) -> impl Iterator<Item = &LaneRecord> {
         let purpose = LanePurpose::of_topic(pool);
         self.lanes.iter().filter(move |lane| lane.class.purpose == purpose)
+    }
+
+    /// Whether any partition of the topic is in a lane of a pool.
+    pub fn reaches_pool(&self, topic: &Topic) -> bool {
+        topic
+            .assignments
+            .iter()
+            .any(|assignment| self.lane(assignment.lane).and_then(LaneRecord::pool).is_some())
     }
 
     /// The class of the lanes that are added next.

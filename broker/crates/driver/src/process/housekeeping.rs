@@ -1,9 +1,10 @@
 //! Keeps the broker's other threads off the cores of the shards.
 
-use corelog_tuning::{allowed_cores, pin_thread};
+use corelog_tuning::{allowed_cores, parse_cores, pin_thread};
 
 use super::fatal::FatalReason;
 use super::start_error::StartError;
+use crate::config::Config;
 
 /// Pins the calling thread to the housekeeping cores until it is dropped. Threads that start meanwhile stay there.
 #[derive(Debug)]
@@ -37,5 +38,27 @@ impl Drop for HousekeepingPin {
     fn drop(&mut self) {
         // Fails only if all these cores have gone offline.
         _ = pin_thread(&self.previous);
+    }
+}
+
+/// Warns if the shards of pools have no physical cores of their own. `cores`: of each shard, if it is pinned.
+pub(crate) fn warn_of_shared_pool_cores(config: &Config, cores: &[Option<usize>]) {
+    let (ordinary, reserved) = cores.split_at(config.ordinary_shards(cores.len()));
+    if reserved.contains(&None) {
+        tracing::warn!("the shards are not pinned, so a pool has no core of its own: set `cores`");
+    }
+
+    for core in reserved.iter().flatten() {
+        let path = format!("/sys/devices/system/cpu/cpu{core}/topology/thread_siblings_list");
+        let siblings = std::fs::read_to_string(path).ok().and_then(|text| parse_cores(text.trim()));
+        if let Some(sibling) =
+            siblings.into_iter().flatten().find(|sibling| ordinary.contains(&Some(*sibling)))
+        {
+            tracing::warn!(
+                core,
+                sibling,
+                "a pool shares a physical core with an ordinary shard: choose `cores` with `corelog-tune plan`"
+            );
+        }
     }
 }

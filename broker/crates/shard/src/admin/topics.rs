@@ -4,7 +4,9 @@
 
 use std::sync::Arc;
 
-use corelog_api::refusal::{Detail, INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UPGRADE_REQUIRED};
+use corelog_api::refusal::{
+    CLUSTER_DENIED, Detail, INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UPGRADE_REQUIRED,
+};
 use corelog_api::{
     Refusal, Reply, Rights, Subject, TopicEdit, TopicInLanes, config_edits, new_topic_configs,
 };
@@ -146,7 +148,7 @@ pub(crate) fn change_in_lanes(
 fn uncharged_change(cx: &Cx<'_>, subject: &Subject, edit: TopicEdit) -> Result<Change, Refusal> {
     match edit {
         TopicEdit::Create(create) => creation(cx, subject, create),
-        TopicEdit::Alter(alter) => alteration(cx, alter),
+        TopicEdit::Alter(alter) => alteration(cx, subject, alter),
     }
 }
 
@@ -169,6 +171,11 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
     let beside = create.configs.iter().find(|config| config.name == BESIDE_CONFIG);
     let beside = beside.map(|config| neighbor(cx, subject, &config.value)).transpose()?;
 
+    if let Some(neighbor) = beside.and_then(|id| cx.view.state().topic_with_id(id))
+        && cx.view.state().reaches_pool(neighbor)
+    {
+        require_pool_right(cx, subject)?;
+    }
     let pool_of_neighbor = beside.and_then(|id| cx.view.state().topic_with_id(id)?.configs.pool());
     if let Some(pool) = configs.pool() {
         let about_pool = |refusal: Refusal| refusal.about(Detail::Pool(pool.as_str().into()));
@@ -187,6 +194,12 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
         name: create.name.into(),
         creator: subject.principal().cloned(),
     })
+}
+
+/// The request's declaration asks for this right too. But it may have seen an older view, without the topic.
+fn require_pool_right(cx: &Cx<'_>, subject: &Subject) -> Result<(), Refusal> {
+    let is_allowed = Rights::new(subject, cx.view.state()).on_cluster(Operation::AlterConfigs);
+    is_allowed.then_some(()).ok_or(CLUSTER_DENIED)
 }
 
 /// Checks that a pool can take a new topic.
@@ -213,13 +226,16 @@ fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refus
 }
 
 /// Returns the change that alters a topic. The controller checks it too, but its outcome cannot say which setting is wrong.
-fn alteration(cx: &Cx<'_>, alter: TopicAlter) -> Result<Change, Refusal> {
+fn alteration(cx: &Cx<'_>, subject: &Subject, alter: TopicAlter) -> Result<Change, Refusal> {
     let with_default =
         |edit: ConfigEdit| edit.with_default_retention(cx.config.log.default_retention_ms());
     let mut edits: Vec<ConfigEdit> = config_edits(&alter)?.into_iter().map(with_default).collect();
     if cx.is_view_caught_up()
         && let Some(topic) = cx.view.topic(&alter.name)
     {
+        if alter.changes.partitions.is_some() && topic.configs.pool().is_some() {
+            require_pool_right(cx, subject)?;
+        }
         let altered = topic.altered(alter.changes, &edits);
         let (_, configs) = altered.map_err(|rule| Refusal::new(ErrorCode::InvalidConfig, rule))?;
         check_new_values(cx, &topic.name, &topic.configs, &configs)?;

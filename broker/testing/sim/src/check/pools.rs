@@ -9,11 +9,14 @@ use corelog_shard::Shard;
 
 use crate::trace::{Checked, Violation};
 
-/// The pooled topics of the workloads have no queues, whose dead letters would be exempt.
+/// A dead-letter topic may follow a pool's topic into its lane.
 pub fn check_partitions(state: &State) -> Checked {
     for topic in state.topics().values() {
         for lane in topic.assignments.iter().filter_map(|assignment| state.lane(assignment.lane)) {
-            if lane.class.purpose.made_for() != topic.configs.pool() {
+            let mut pooled = state.topics().values().filter(|other| other.configs.pool().is_some());
+            let is_exempt = topic.name.ends_with(".dead")
+                && pooled.any(|other| other.partition_in(lane.id).is_some());
+            if lane.class.purpose.made_for() != topic.configs.pool() && !is_exempt {
                 let text = format!(
                     "topic {} with the pool {:?} is in {lane:?}",
                     topic.name,

@@ -5,7 +5,7 @@ use corelog_protocol::ids::LaneId;
 use corelog_protocol::pool::{LanePurpose, Pool};
 
 use super::World;
-use super::plan::{FaultKind, Plan, QUIET_START, Theme};
+use super::plan::{FaultKind, Plan, QUIET_START, Theme, Trial};
 use crate::check::pools::{check_open_lanes, check_partitions};
 
 /// The pool of every second topic.
@@ -14,7 +14,8 @@ pub const TOPIC_POOL: &str = "fast";
 impl Plan {
     /// Adds pools, and two restarts where the run's checks allow further faults.
     pub fn with_pools(mut self) -> Self {
-        self.has_pools = true;
+        // Beside a flapping broker no replica may move, and a change of the pools calls for moves.
+        self.has_pools = self.healing.is_none_or(|healing| healing.trial != Trial::Flapping);
         if !self.grows && !matches!(self.theme, Theme::Calm | Theme::Silence) {
             let mut random = Random::new(self.seed ^ 0x9001);
             let earliest = QUIET_START.min(self.end / 2);

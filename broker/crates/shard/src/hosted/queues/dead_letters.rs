@@ -8,7 +8,7 @@
 //! | is forbidden to the queue's owner, the subject that has configured it | refuses it |
 //! | is compacted | refuses it: produce demands keys there, and compaction would delete letters with equal keys |
 //! | has a partition in the lane | appends to that partition |
-//! | does not exist, or its name ends in `.dead` and it has no queue with order by key | asks the controller for a partition |
+//! | does not exist, or opts in by the suffix `.dead` or by `errors.deadletterqueue.group.enable=true`, and has no queue with order by key | asks the controller for a partition |
 //! | is any other topic | refuses it: a further partition would move its keys |
 //!
 //! A configuration with such a topic is refused. If the topic changes later, the rejected records stay unfinished, and
@@ -51,12 +51,8 @@ const NOT_ENABLED: Refusal = Refusal::new(
 const LACKS_PARTITION: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "the dead-letter topic lacks a partition in a lane of the queue, and adding one would move its keys: \
-     add partitions to it, or choose a topic that is new or whose name ends in .dead",
-);
-const OUTSIDE_POOL: Refusal = Refusal::new(
-    ErrorCode::InvalidConfig,
-    "the queue's topic is in a pool, where the dead-letter topic lacks a partition: choose a topic \
-     whose name ends in .dead",
+     allow that with its config `errors.deadletterqueue.group.enable=true`, or choose a topic \
+     that is new or whose name ends in .dead",
 );
 const DEFAULT_GROUP: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
@@ -78,7 +74,7 @@ pub fn check_topic(metadata: &State, partition: PartitionId, name: &str) -> Resu
     lanes.into_iter().try_for_each(|lane| find_target(metadata, name, lane).map(drop))
 }
 
-/// Checks new configs of a share group. They hold on all topics, so a dead-letter topic must be fit for every ordinary lane.
+/// Checks new configs of a share group. They hold on all topics, so a dead-letter topic must be fit for every lane.
 pub fn check_group_configs(
     metadata: &State,
     group: &str,
@@ -93,15 +89,10 @@ pub fn check_group_configs(
             .values()
             .flat_map(|topic| &topic.assignments)
             .map(|assignment| assignment.lane)
-            .filter(|lane| !is_in_pool(metadata, *lane))
             .collect();
         lanes.into_iter().try_for_each(|lane| find_target(metadata, name, lane).map(drop))?;
     }
     Ok(())
-}
-
-fn is_in_pool(metadata: &State, lane: LaneId) -> bool {
-    metadata.lane(lane).is_some_and(|lane| lane.pool().is_some())
 }
 
 /// Returns the partition for the dead letters of a lane. `Ok(None)`: the controller has to add it.
@@ -110,9 +101,7 @@ fn find_target(metadata: &State, name: &str, lane: LaneId) -> Result<Option<Part
     match topic.partition_in(lane) {
         _ if topic.settings.cleanup.policy.compacts() => Err(COMPACTED),
         _ if !topic.accepts_dead_letters() => Err(NOT_ENABLED),
-        None if !topic.grows_for_dead_letters() => {
-            Err(if is_in_pool(metadata, lane) { OUTSIDE_POOL } else { LACKS_PARTITION })
-        }
+        None if !topic.grows_for_dead_letters() => Err(LACKS_PARTITION),
         target => Ok(target),
     }
 }

@@ -128,11 +128,19 @@ fn large_host_gets_further_lanes_only_for_the_partitions_that_can_use_them() {
 }
 
 #[test]
-fn wide_topic_is_led_by_every_shard_of_large_brokers() {
+fn wide_topic_is_led_by_every_shard_of_large_brokers_also_if_one_was_restarting() {
     let mut cluster = Cluster::with(&[10; 3], |_| {});
     cluster.pass(Nanos::from_secs(3));
     assert_eq!(cluster.shard(0).view().state().lanes().len(), 24);
 
-    cluster.create_topic("wide", 60, None, Nanos::from_millis(500));
+    cluster.kill(2);
+    cluster.pass(Nanos::from_secs(3));
+    cluster.create_topic("wide", 60, None, Nanos::from_secs(2));
+    assert!(cluster.shard(0).view().state().lanes().iter().all(|lane| lane.leader.is_some()));
+
+    cluster.restart(2);
+    cluster.pass(Nanos::from_secs(20));
+    let lanes = cluster.shard(0).view().state().lanes();
+    assert!(lanes.iter().all(|lane| lane.leader_id() == Some(lane.preferred_leader())));
     assert_eq!(partitions_by_shard(cluster.shard(0).view().state(), 10), [2; 30]);
 }

@@ -66,6 +66,8 @@ fn topic_in_a_pool_has_its_shard_for_itself_and_its_new_partitions() {
     let mut state = world.nodes[0].shard.view().state().clone();
     state.apply(&state.topic_extend("letters", LaneId(1)).unwrap());
     assert_eq!(state.partition_count_of(LaneId(7)), 40, "foreign dead letters stay out");
+    state.apply(&state.topic_extend("letters", LaneId(7)).unwrap());
+    assert_eq!(state.partition_count_of(LaneId(7)), 41, "its own ones have a place");
 }
 
 #[test]
@@ -112,6 +114,9 @@ fn given_lanes_keep_their_records_and_take_new_topics_only_after_their_return() 
     assert_eq!(world.committed_end(client, partitions[0]), 3);
     let state = world.nodes[0].shard.view().state();
     assert_eq!(State::from_image(&state.image()).as_ref(), Ok(state));
+    let mut state = state.clone();
+    state.apply(&state.topic_extend("letters", LaneId(3)).unwrap());
+    assert!(!state.reaches_pool(state.topic("letters").unwrap()));
 
     pools.take();
     world.crash_and_restart(1);
