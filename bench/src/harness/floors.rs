@@ -62,16 +62,11 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<F
     );
 
     let folder = session.folder();
-    let mut options = Options::seconds(seconds);
-    options.file_bytes = 64 << 20;
-    // A scenario may set its brokers to threads although the host has io_uring.
-    if session.io_backend == Some(IoBackend::Threads) {
-        options.backend = IoBackend::Threads;
-    }
+    let options = options(session, seconds);
     // The broker is idle meanwhile.
     let device = floor::disk::run(folder, &options)?;
     let shape = shape(scenario);
-    let mode = if scenario.messages.level.is_durable() { Mode::Durable } else { Mode::Memory };
+    let mode = mode(scenario);
     let loaded = floor::run_loop(folder, mode, &shape, &options)?;
     let full = Shape { connections: 4, pace: Pace::InFlight(64), name: "full", ..shape.clone() };
     let full = floor::run_loop(folder, mode, &full, &options)?;
@@ -96,6 +91,27 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<F
         },
         capacity: full.records_per_second(),
     })
+}
+
+/// Measures only the bare loop under the scenario's load, for as long as the scenario is measured.
+pub fn bare_loop(scenario: &Scenario, session: &Session) -> Result<Quantiles> {
+    let options = options(session, scenario.seconds - scenario.warm_up_seconds);
+    let loaded = floor::run_loop(session.folder(), mode(scenario), &shape(scenario), &options)?;
+    Ok(loaded.latencies.summary())
+}
+
+fn options(session: &Session, seconds: f64) -> Options {
+    let mut options = Options::seconds(seconds);
+    options.file_bytes = 64 << 20;
+    // A scenario may set its brokers to threads although the host has io_uring.
+    if session.io_backend == Some(IoBackend::Threads) {
+        options.backend = IoBackend::Threads;
+    }
+    options
+}
+
+fn mode(scenario: &Scenario) -> Mode {
+    if scenario.messages.level.is_durable() { Mode::Durable } else { Mode::Memory }
 }
 
 /// The scenario's load for the bare loop. A schedule that changes is replaced by its base rate, a trace by its mean.

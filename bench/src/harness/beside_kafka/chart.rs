@@ -1,4 +1,5 @@
 //! Draws stored results of `beside-kafka` as one SVG file: a panel for each load, and the machine below.
+//! If the first loads differ only in their rate, they share two panels of latency against load.
 //!
 //! The panels of a row share the names of the sides. The picture paints its own background, light or dark, so that it
 //! is legible on a page of either kind.
@@ -11,12 +12,14 @@ use clap::Args;
 use corelog_rig::latency::{median, show};
 use corelog_rig::report::thousands;
 
+use super::series::{Line, Series};
 use super::{Disturbances, ONE_ROUND, RESULT_FILE, Report, Round};
+use crate::harness::page::axis::Axis;
 use crate::harness::page::escape;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folders of the results, from one machine
+    /// Folders of the results, from one machine. If the first ones differ only in their rising rate, they are drawn as lines
     #[arg(required = true)]
     results: Vec<PathBuf>,
     /// File for the chart
@@ -36,28 +39,56 @@ const PANEL_WIDTH: f64 = 320.0;
 const VALUE_WIDTH: f64 = 76.0;
 const LINE_HEIGHT: u32 = 17;
 const ROW_GAP: u32 = 10;
+/// The grid of a panel with lines. The labels of its times stand in front of it.
+const GRID_LEFT: f64 = 52.0;
+const GRID_WIDTH: f64 = 240.0;
+const GRID_HEIGHT: u32 = 170;
 
 /// Characters of a line of the notes.
 const NOTE_LENGTH_MAX: usize = 120;
 /// Characters of a line of a panel's title.
 const TITLE_LENGTH_MAX: usize = 39;
 
+/// Programs outside a browser know no variables in CSS, so each rule names its colors.
 const STYLE: &str = "\
-svg { --back: #ffffff; --edge: #d1d9e0; --ink: #1f2328; --soft: #59636e; --own: #0969da; --other: #d4760a; --bad: #cf222e; }
-@media (prefers-color-scheme: dark) {
-  svg { --back: #0d1117; --edge: #3d444d; --ink: #f0f6fc; --soft: #a6adb7; --own: #4493f8; --other: #e3963e; --bad: #ff7b72; }
-}
-text { font: 12px system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; fill: var(--ink); }
-.back { fill: var(--back); stroke: var(--edge); }
+text { font-family: system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; font-size: 12px; fill: #1f2328; }
+.back { fill: #ffffff; stroke: #d1d9e0; }
 .load { font-size: 13px; font-weight: 700; }
 .best { font-weight: 700; }
-.warning { font-weight: 700; fill: var(--bad); }
-.soft { fill: var(--soft); }
-.own { fill: var(--own); stroke: var(--own); }
-.other { fill: var(--other); stroke: var(--other); }
+.warning { font-weight: 700; fill: #cf222e; }
+.soft { fill: #59636e; }
+.end { text-anchor: end; }
+.middle { text-anchor: middle; }
+.native { fill: #0969da; stroke: #0969da; }
+.port { fill: #54b4f0; stroke: #54b4f0; }
+.kafka { fill: #d4760a; stroke: #d4760a; }
+.redis { fill: #b0469b; stroke: #b0469b; }
+.floor { fill: #818b98; stroke: #818b98; }
 .unflushed { fill-opacity: 0.2; }
-.range { stroke: var(--ink); }
+.line { fill: none; stroke-width: 2; }
+.line.unflushed { stroke-dasharray: 4 3; }
+.grid { stroke: #818b98; stroke-opacity: 0.25; }
+.range { stroke: #1f2328; }
+@media (prefers-color-scheme: dark) {
+  text { fill: #f0f6fc; }
+  .back { fill: #0d1117; stroke: #3d444d; }
+  .warning { fill: #ff7b72; }
+  .soft { fill: #a6adb7; }
+  .range { stroke: #f0f6fc; }
+}
 ";
+
+/// The classes that give a side its color.
+fn class_of(side: &str) -> &'static str {
+    match side {
+        super::NATIVE_PORT => "native",
+        super::KAFKA_PORT => "port",
+        super::REDIS => "redis",
+        super::FLOOR => "floor",
+        super::AS_CONFIGURED => "kafka unflushed",
+        _ => "kafka",
+    }
+}
 
 /// One group of bars.
 struct Figure {
@@ -191,7 +222,11 @@ struct Picture {
 impl Picture {
     fn of(reports: &[Report]) -> Self {
         let mut picture = Self::default();
-        for row in reports.chunks(PANELS_PER_ROW) {
+        let (series, others) = Series::split_off(reports);
+        if let Some(series) = series {
+            picture.add_series(&series);
+        }
+        for row in others.chunks(PANELS_PER_ROW) {
             picture.add_titles(row);
             picture.add_panels(row);
         }
@@ -207,6 +242,80 @@ impl Picture {
     fn add_text(&mut self, x: f64, y: u32, class: &str, text: &str) {
         let text = escape(text);
         _ = writeln!(self.body, r#"<text x="{x:.0}" y="{y}" class="{class}">{text}</text>"#);
+    }
+
+    /// Draws the median and the p99 against the rate, with the names of the sides at their left.
+    fn add_series(&mut self, series: &Series<'_>) {
+        self.y += ROW_GAP + LINE_HEIGHT;
+        self.add_text(PANELS_LEFT, self.y, "load", &series.title());
+        for (rate, report) in series.reports() {
+            if let Some(warning) = panel_warning(report) {
+                self.y += LINE_HEIGHT;
+                let text = format!("at {}/s: {warning}", thousands(rate));
+                self.add_text(PANELS_LEFT, self.y, "warning", &text);
+            }
+        }
+
+        self.y += LINE_HEIGHT;
+        let medians = series.lines(|round| round.p50_ns, |floor| floor.p50);
+        let tails = series.lines(|round| round.p99_ns, |floor| floor.p99);
+        self.add_curves(PANELS_LEFT, WRITERS[0].name, series, &medians);
+        self.add_curves(PANELS_LEFT + PANEL_WIDTH, WRITERS[1].name, series, &tails);
+
+        let mut y = self.y;
+        for line in &medians {
+            y += LINE_HEIGHT + ROW_GAP;
+            self.add_text(f64::from(MARGIN), y, "side", line.side);
+            self.add_path(
+                &format!("M{MARGIN} {}h120", y + 6),
+                &format!("line {}", class_of(line.side)),
+            );
+        }
+        self.y += ROW_GAP + GRID_HEIGHT + LINE_HEIGHT + ROW_GAP;
+    }
+
+    /// Draws a panel below the last line. Both axes are logarithmic.
+    fn add_curves(&mut self, panel_left: f64, name: &str, series: &Series<'_>, lines: &[Line<'_>]) {
+        let left = panel_left + GRID_LEFT;
+        let bottom = self.y + ROW_GAP + GRID_HEIGHT;
+        self.add_text(left, self.y, "soft", name);
+
+        // One wild round must not flatten all lines, so only the medians choose the scale.
+        let medians = || lines.iter().flat_map(|line| &line.points).map(|point| point.median_ns);
+        let lowest = medians().fold(f64::MAX, f64::min);
+        let highest = medians().fold(0.0, f64::max);
+        let times = Axis::log("", lowest, highest, |nanos| show(nanos as u64).replace(".00", ""));
+        let y_of = |nanos: f64| f64::from(bottom) - times.position(nanos) * f64::from(GRID_HEIGHT);
+        let x_of = |rate: f64| left + (0.08 + 0.84 * series.position(rate)) * GRID_WIDTH;
+
+        for (nanos, label) in &times.ticks {
+            let y = y_of(*nanos);
+            self.add_path(&format!("M{left} {y:.1}h{GRID_WIDTH}"), "grid");
+            self.add_text(left - 5.0, y as u32 + 4, "soft end", label);
+        }
+        for (rate, _) in series.reports() {
+            let label = format!("{}/s", thousands(rate));
+            self.add_text(x_of(rate), bottom + LINE_HEIGHT, "soft middle", &label);
+        }
+
+        for (index, line) in lines.iter().enumerate().rev() {
+            // The sides stand a little apart, or their ranges would hide each other.
+            let shift = 2.5 * (index as f64 - lines.len() as f64 / 2.0);
+            let class = class_of(line.side);
+            let mut corners = Vec::new();
+            for point in &line.points {
+                let x = x_of(point.rate) + shift;
+                let range =
+                    format!("M{x:.1} {:.1}V{:.1}", y_of(point.lowest_ns), y_of(point.highest_ns));
+                self.add_path(&range, class);
+                corners.push(format!("{x:.1} {:.1}", y_of(point.median_ns)));
+            }
+            self.add_path(&format!("M{}", corners.join("L")), &format!("line {class}"));
+        }
+    }
+
+    fn add_path(&mut self, path: &str, class: &str) {
+        _ = writeln!(self.body, r#"<path d="{path}" class="{class}"/>"#);
     }
 
     /// A warning has its own line below the title, since a title may fill the panel's width.
@@ -282,13 +391,12 @@ impl Picture {
             let lines_above = column.sides.iter().take_while(|name| **name != side.name).count();
             let y = self.y + (lines_above as u32 + 1) * LINE_HEIGHT;
 
-            let color = if side.name.starts_with("Corelog") { "own" } else { "other" };
-            let fill = if side.name == super::AS_CONFIGURED { " unflushed" } else { "" };
+            let class = class_of(&side.name);
             let (top, middle) = (y - 10, y - 4);
             let (bar, from, to) = (length(median), left + length(low), left + length(high));
             _ = writeln!(
                 self.body,
-                r#"<rect x="{left}" y="{top}" width="{bar:.1}" height="12" class="{color}{fill}"/><path d="M{from:.1} {middle}H{to:.1}" class="range"/>"#
+                r#"<rect x="{left}" y="{top}" width="{bar:.1}" height="12" class="{class}"/><path d="M{from:.1} {middle}H{to:.1}" class="range"/>"#
             );
             let weight = if marks_best && Some(median) == best { "best" } else { "value" };
             self.add_text(to + 4.0, y, weight, &(figure.show)(median));
@@ -305,20 +413,21 @@ impl Picture {
         let mut notes = vec![match most {
             1 => ONE_ROUND.to_owned(),
             _ => format!(
-                "Medians of {count} rounds in turns. Thin lines show their range, cut at the edge of the group."
+                "Medians of {count} rounds in turns. Thin lines show their range, cut at the edge."
             ),
         }];
         if let Some(kafka) = sides().find(|side| side.name == super::AS_CONFIGURED) {
             notes.insert(
                 0,
-                "Hollow bars: by default Kafka acknowledges without a flush to the disk.".into(),
+                "Hollow or dashed: by default Kafka acknowledges without a flush to the disk."
+                    .into(),
             );
             notes.push(format!("{}, {}.", kafka.brokers, kafka.about.version));
         }
-        notes.insert(
-            0,
-            "Shorter is better, except for rates. Each group of bars has its own scale.".into(),
-        );
+        notes.insert(0, "Less is better, except for rates. Each figure has its own scale.".into());
+        if let Some(redis) = sides().find(|side| side.name == super::REDIS) {
+            notes.push(format!("Redis {}: {}.", redis.about.version, redis.about.ack));
+        }
         notes.extend(reports.iter().flat_map(Report::cache_warnings));
         let host = &reports[0].host;
         let kernel = host.kernel.split('-').next().unwrap_or_default();
@@ -333,7 +442,8 @@ impl Picture {
 
         self.y += ROW_GAP;
         if let Some(warning) = overall_warning(reports) {
-            self.add_line("warning", &warning);
+            let is_grave = reports.iter().any(|report| report.disturbances().prevent_comparison());
+            self.add_line(if is_grave { "warning" } else { "soft" }, &warning);
         }
         for line in notes.iter().flat_map(|note| textwrap::wrap(note, NOTE_LENGTH_MAX)) {
             self.add_line("soft", &line);
@@ -453,6 +563,22 @@ mod tests {
 
         let baseline = |text: &str| coordinate(&picture, 'y', text);
         assert_eq!(baseline(">7 MB/s<"), baseline(">Kafka, as configured<"));
+    }
+
+    #[test]
+    fn loads_become_lines_only_if_they_differ_in_nothing_but_a_rising_rate() {
+        let at_rate = |per_second: f64, partitions: u32| {
+            let mut report = report(0);
+            report.scenario.schedule = corelog_rig::schedule::Plan::Constant { per_second };
+            report.scenario.topics.partitions = partitions;
+            report
+        };
+        let has_lines = |second: Report| {
+            Picture::of(&[at_rate(100.0, 1), second]).body.contains(r#"class="line native""#)
+        };
+        assert!(has_lines(at_rate(200.0, 1)));
+        assert!(!has_lines(at_rate(200.0, 2)));
+        assert!(!has_lines(at_rate(100.0, 1)));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! affects only one side, so disturbed figures cannot be compared.
 
 pub mod chart;
+mod series;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use corelog_protocol::Durability;
 use corelog_rig::drivers::About;
-use corelog_rig::latency::{median, show};
+use corelog_rig::latency::{Quantiles, median, show};
 use corelog_rig::report::{Table, thousands};
 use corelog_rig::run::Measured;
 use corelog_rig::scenario::Scenario;
@@ -26,6 +27,11 @@ use super::text::{CLOSED, DISK_READ, PERHAPS_CACHED};
 use super::{compare, floors, folder, page, results_folder, scenario};
 
 const RESULT_FILE: &str = "beside-kafka.json";
+const NATIVE_PORT: &str = "Corelog, native port";
+const KAFKA_PORT: &str = "Corelog, Kafka port";
+const REDIS: &str = "Redis Streams";
+/// Name of the bare loop, which only receives, writes, flushes and answers.
+const FLOOR: &str = "Floor: a bare loop";
 /// Name of the side that leaves flushes to Kafka's own settings.
 const AS_CONFIGURED: &str = "Kafka, as configured";
 /// Note for a result that has neither medians nor ranges.
@@ -49,6 +55,12 @@ pub struct Arguments {
     /// Describes that Kafka in the report, as in "Kafka 4.4.0 on three hosts"
     #[arg(long, value_name = "TEXT", requires = "kafka")]
     kafka_label: Option<String>,
+    /// Address of a Redis to compare with. It keeps the streams of the run
+    #[arg(long, value_name = "HOST:PORT")]
+    redis: Option<String>,
+    /// Also measure this machine's floor in each round: a bare loop under the same load
+    #[arg(long)]
+    floor: bool,
     /// Native addresses of a Corelog that already runs (default: start brokers as the scenario says)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "corelog_kafka")]
     corelog: Vec<String>,
@@ -120,6 +132,9 @@ struct Report {
     /// How many of the measurements the machine disturbed.
     quiet: String,
     sides: Vec<SideResult>,
+    /// The times of the bare loop in each round, if it was measured.
+    #[serde(default)]
+    floor: Vec<Quantiles>,
 }
 
 /// Counts the measurements that the machine disturbed.
@@ -153,6 +168,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     );
     let began_unix_seconds = unix_seconds();
     let mut sides = start_sides(arguments, &scenario)?;
+    let mut floor = Vec::new();
     // Round 0 warms up, which a JVM needs. Each round begins with another side.
     for round in 0..=arguments.rounds as usize {
         for turn in 0..sides.len() {
@@ -173,12 +189,15 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
                 result.rounds.push(Round::of(scenario, &measured));
             }
         }
+        if arguments.floor && round > 0 {
+            floor.push(floors::bare_loop(&scenario, &sides[0].session).context(FLOOR)?);
+        }
     }
     let host = Host::look(sides[0].session.folder());
     let sides: Vec<_> = sides.into_iter().map(|side| side.result).collect();
     let Disturbances { disturbed, all } = Disturbances::of(&sides);
     let quiet = compare::quiet(disturbed, all);
-    let report = Report { scenario, began_unix_seconds, host, quiet, sides };
+    let report = Report { scenario, began_unix_seconds, host, quiet, sides, floor };
     let out = arguments.out.clone().unwrap_or_else(|| results_folder("beside-kafka"));
     folder::write_report(&out, RESULT_FILE, &report, &report.page())?;
     println!("{}\n\n{}\n{}", report.quiet, report.scenario.title, report.table());
@@ -215,13 +234,17 @@ fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> 
     };
     let level = scenario.messages.level;
     let mut sides = vec![
-        start("Corelog, native port", Kind::Corelog, &arguments.corelog, &[], level)?,
-        start("Corelog, Kafka port", Kind::Kafka, &arguments.corelog_kafka, &[], level)?,
+        start(NATIVE_PORT, Kind::Corelog, &arguments.corelog, &[], level)?,
+        start(KAFKA_PORT, Kind::Kafka, &arguments.corelog_kafka, &[], level)?,
     ];
+    if arguments.redis.is_some() {
+        sides.push(start(REDIS, Kind::Redis, arguments.redis.as_slice(), &[], level)?);
+    }
     if arguments.kafka.is_empty() {
         return Ok(sides);
     }
 
+    let first_of_kafka = sides.len();
     let pids = arguments.kafka_pid.as_slice();
     // Kafka usually runs without flushes. So a durable scenario has one side with the same promise, and one as usual.
     if level.is_durable() {
@@ -231,7 +254,7 @@ fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> 
         if level.is_quorum() { Durability::QuorumMemory } else { Durability::LeaderMemory };
     sides.push(start(AS_CONFIGURED, Kind::Kafka, &arguments.kafka, pids, in_memory)?);
     if let Some(label) = &arguments.kafka_label {
-        sides[2..].iter_mut().for_each(|side| side.result.brokers.clone_from(label));
+        sides[first_of_kafka..].iter_mut().for_each(|side| side.result.brokers.clone_from(label));
     }
     Ok(sides)
 }
@@ -339,6 +362,10 @@ impl Report {
                 "{name}: {} {}, {brokers}. An acknowledgment means {}.",
                 about.name, about.version, about.ack
             ));
+        }
+        if !self.floor.is_empty() {
+            let medians: Vec<_> = self.floor.iter().map(|round| show(round.p50)).collect();
+            notes.push(format!("{FLOOR}. Its p50 in each round: {}.", medians.join(", ")));
         }
         notes.extend(self.cache_warnings());
         if !self.scenario.schedule.is_open() {

@@ -1,6 +1,6 @@
 //! The report as a page: one file without scripts that loads nothing.
 
-mod axis;
+pub mod axis;
 mod chart;
 mod stages;
 

@@ -1,0 +1,111 @@
+//! A *series* is one load of writers at rising rates. The chart draws it as latency against load.
+
+use corelog_rig::latency::{Quantiles, median};
+use corelog_rig::report::thousands;
+use corelog_rig::scenario::Scenario;
+use corelog_rig::schedule::Plan;
+
+use super::{FLOOR, Report, Round};
+
+pub(super) struct Series<'a> {
+    /// At least two.
+    reports: &'a [Report],
+    /// Records per second of each report.
+    rates: Vec<f64>,
+}
+
+/// One figure of one side, at each rate at which the side was measured.
+pub(super) struct Line<'a> {
+    pub side: &'a str,
+    pub points: Vec<Point>,
+}
+
+/// A figure over all rounds at one rate.
+pub(super) struct Point {
+    pub rate: f64,
+    pub lowest_ns: f64,
+    pub median_ns: f64,
+    pub highest_ns: f64,
+}
+
+impl<'a> Series<'a> {
+    /// Returns the series with which the reports begin, and the reports behind it.
+    pub fn split_off(reports: &'a [Report]) -> (Option<Self>, &'a [Report]) {
+        let mut rates: Vec<f64> = Vec::new();
+        for Report { scenario, .. } in reports {
+            let Plan::Constant { per_second } = scenario.schedule else { break };
+            let has_readers = scenario.readers.backlog || scenario.readers.fan_out > 0;
+            let rises = rates.last().is_none_or(|last| *last < per_second);
+            if has_readers || !rises || !is_same_load(scenario, &reports[0].scenario) {
+                break;
+            }
+            rates.push(per_second);
+        }
+
+        if rates.len() < 2 {
+            return (None, reports);
+        }
+        let (reports, others) = reports.split_at(rates.len());
+        (Some(Self { reports, rates }), others)
+    }
+
+    pub fn title(&self) -> String {
+        let scenario = &self.reports[0].scenario;
+        let bytes = thousands(scenario.messages.bytes as f64);
+        match scenario.topics.count * scenario.topics.partitions {
+            1 => format!("latency against load: records of {bytes} B, one partition"),
+            count => format!("latency against load: records of {bytes} B, {count} partitions"),
+        }
+    }
+
+    /// Each report with its rate.
+    pub fn reports(&self) -> impl Iterator<Item = (f64, &'a Report)> {
+        self.rates.iter().copied().zip(self.reports)
+    }
+
+    /// Position of a rate on a logarithmic axis: 0 for the lowest, and 1 for the highest.
+    pub fn position(&self, rate: f64) -> f64 {
+        let lowest = self.rates[0];
+        let highest = self.rates[self.rates.len() - 1];
+        (rate / lowest).log(highest / lowest)
+    }
+
+    /// Returns a line for each side and for the floor. The two functions choose the figure.
+    pub fn lines(
+        &self,
+        of_round: fn(&Round) -> u64,
+        of_floor: fn(&Quantiles) -> u64,
+    ) -> Vec<Line<'a>> {
+        let mut lines: Vec<Line<'a>> = Vec::new();
+        for (rate, report) in self.reports() {
+            let mut add = |side: &'a str, times_ns: Vec<u64>| {
+                let Some(point) = Point::new(rate, &times_ns) else { return };
+                match lines.iter_mut().find(|line| line.side == side) {
+                    Some(line) => line.points.push(point),
+                    None => lines.push(Line { side, points: vec![point] }),
+                }
+            };
+            for side in &report.sides {
+                add(&side.name, side.rounds.iter().map(of_round).collect());
+            }
+            add(FLOOR, report.floor.iter().map(of_floor).collect());
+        }
+        lines
+    }
+}
+
+impl Point {
+    /// `None` without any round.
+    fn new(rate: f64, times_ns: &[u64]) -> Option<Self> {
+        Some(Self {
+            rate,
+            lowest_ns: *times_ns.iter().min()? as f64,
+            highest_ns: *times_ns.iter().max()? as f64,
+            median_ns: median(times_ns.iter().map(|time| *time as f64).collect()),
+        })
+    }
+}
+
+fn is_same_load(a: &Scenario, b: &Scenario) -> bool {
+    a.messages == b.messages && a.topics == b.topics && a.broker == b.broker
+}
