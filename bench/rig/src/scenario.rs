@@ -31,6 +31,8 @@ pub struct Scenario {
     pub topics: Topics,
     #[serde(default)]
     pub readers: Readers,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub neighbour: Option<Neighbour>,
     #[serde(default)]
     pub broker: Brokers,
     #[serde(default)]
@@ -142,6 +144,18 @@ pub struct Readers {
 
 fn is_zero(count: &u32) -> bool {
     *count == 0
+}
+
+/// Another application on the shards outside the pools. It is in no figure of the producers, and is not verified.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Neighbour {
+    /// Durable records, to all shards together.
+    pub per_second: u64,
+    /// Length of a record's value.
+    pub bytes: usize,
+    /// Share of the time in which it also keeps each shard busy with lookups.
+    pub busy_percent: u8,
 }
 
 /// Readers that share the messages, each with a client of its own.
@@ -297,6 +311,7 @@ impl Scenario {
             messages: Messages::default(),
             topics: Topics::default(),
             readers: Readers::default(),
+            neighbour: None,
             broker: Brokers::default(),
             faults: Vec::new(),
             bounds: Bounds::default(),
@@ -398,6 +413,14 @@ impl Scenario {
             );
         }
         let kills = self.faults.iter().any(|fault| fault.what == FaultKind::Kill);
+        if let Some(neighbour) = self.neighbour {
+            within("neighbour.bytes", neighbour.bytes as f64, 0.0, 900_000.0)?;
+            within("neighbour.busy_percent", neighbour.busy_percent.into(), 0.0, 100.0)?;
+            ensure!(
+                self.broker.count == 1 && !self.broker.secure && !kills && !self.readers.backlog,
+                "a `neighbour` needs a single broker without `broker.secure`, and neither a kill nor `readers.backlog`"
+            );
+        }
         let survives = self.messages.level == Durability::QuorumDurable
             || (self.broker.count == 1 && self.messages.level == Durability::LeaderDurable);
         if kills && !survives {

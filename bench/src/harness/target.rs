@@ -16,6 +16,7 @@ use corelog_rig::brokers::{Brokers, Program, all_cores, io};
 use corelog_rig::drivers::Driver;
 use corelog_rig::drivers::corelog::Corelog;
 use corelog_rig::interrupt::Interrupt;
+use corelog_rig::load::neighbour::{self, Site};
 use corelog_rig::run::{Attempt, Measured, Processes, Progress};
 use corelog_rig::scenario::{FaultKind, Scenario};
 use corelog_rig::{os, run};
@@ -143,6 +144,8 @@ pub struct Label {
 pub struct Cores {
     pub broker: Vec<usize>,
     pub load: Vec<usize>,
+    /// Cores for the clients of a scenario's neighbour.
+    pub neighbour: Vec<usize>,
 }
 
 impl Cores {
@@ -153,14 +156,15 @@ impl Cores {
         let half = (all.len() / 2).max(1);
         let shards = if shards == 0 { half } else { shards.min(all.len()) };
         if brokers > 1 || shards >= all.len() {
-            return Self { broker: all.clone(), load: all };
+            return Self { broker: all.clone(), load: all.clone(), neighbour: all };
         }
         let (broker, load) = all.split_at(shards);
-        Self { broker: broker.to_vec(), load: load.to_vec() }
+        Self { broker: broker.to_vec(), load: load.to_vec(), neighbour: load.to_vec() }
     }
 
-    /// The load gets the client cores of the layout. Without any it gets the cores that have no shard, or else all.
-    fn of_layout(layout: &str, config: &Config) -> Result<Self> {
+    /// The load gets the client cores of the layout. Without any it gets the cores that have no shard.
+    /// If all have one, a load whose topics are in a pool shares the cores of the pools, and the neighbour the others.
+    fn of_layout(layout: &str, config: &Config, is_in_pool: bool) -> Result<Self> {
         let mut broker = config.cores.clone();
         if broker.is_empty() {
             broker = all_cores().to_vec();
@@ -177,10 +181,14 @@ impl Cores {
         if load.is_empty() {
             load = all_cores().iter().copied().filter(|core| !broker.contains(core)).collect();
         }
-        if load.is_empty() {
-            load = all_cores().to_vec();
+        if !load.is_empty() {
+            return Ok(Self { broker, neighbour: load.clone(), load });
         }
-        Ok(Self { broker, load })
+
+        let pooled_count: usize = config.pools.iter().map(|pool| usize::from(pool.shards)).sum();
+        let (ordinary, pooled) = broker.split_at(broker.len().saturating_sub(pooled_count));
+        let load = if is_in_pool && !pooled.is_empty() { pooled } else { all_cores() };
+        Ok(Self { load: load.to_vec(), neighbour: ordinary.to_vec(), broker })
     }
 }
 
@@ -200,6 +208,7 @@ pub struct Session {
     pub io_backend: Option<IoBackend>,
     /// Cores of the load. Another session may have moved the calling thread since the start.
     load_cores: Vec<usize>,
+    neighbour_cores: Vec<usize>,
     /// Seed of the next run, also part of its topic names.
     seed: u64,
     keeps_topics: bool,
@@ -211,6 +220,10 @@ pub struct Session {
 impl Session {
     pub fn start(target: &Target, scenario: &Scenario) -> Result<Self> {
         target.driver.check()?;
+        ensure!(
+            scenario.neighbour.is_none() || target.driver == Kind::Corelog,
+            "a `neighbour` speaks only Corelog's protocol: leave out --driver, or use `corelog-bench neighbours`"
+        );
         for pid in &target.pid {
             ensure!(
                 Path::new(&format!("/proc/{pid}")).exists(),
@@ -236,6 +249,8 @@ impl Session {
                 bail!("client setting `{name}`: the driver {driver} takes no settings");
             }
         }
+
+        let mut neighbour_cores = all_cores().to_vec();
         let (brokers, addresses, profile, mut label) = if target.is_running() {
             let profile = match &target.profile {
                 Some(path) => Profile::load(path)?,
@@ -249,7 +264,8 @@ impl Session {
             let label = Label { origin: Origin::Given, text, settings: String::new() };
             (None, addresses, profile, label)
         } else {
-            let (brokers, label) = start_brokers(target, scenario, folder.path())?;
+            let (brokers, label, cores) = start_brokers(target, scenario, folder.path())?;
+            neighbour_cores = cores.neighbour;
             let addresses = match target.driver {
                 Kind::Kafka => brokers.kafka_addresses(),
                 _ => brokers.addresses(),
@@ -281,6 +297,7 @@ impl Session {
             label,
             io_backend,
             load_cores,
+            neighbour_cores,
             seed,
             keeps_topics: target.keep_topics,
             interrupt,
@@ -346,7 +363,19 @@ impl Session {
             None => Processes::Given(&self.given_pids),
         };
         let attempt = Attempt { seed: self.seed, progress, interrupt: &self.interrupt, start };
-        run::measure(scenario, driver, processes, attempt)
+        let measure = move || run::measure(scenario, driver, processes, attempt);
+        let Some(load) = scenario.neighbour else { return measure() };
+
+        let address = *resolve(&self.addresses)?.first().context("the broker has no address")?;
+        let topic = format!("{}-neighbour", run::topic_prefix(self.seed));
+        let site = Site { address, topic: &topic, cores: &self.neighbour_cores };
+        neighbour::during(load, &site, measure)
+    }
+
+    /// Whether the bench has started its brokers with this pool.
+    pub fn has_pool(&self, name: &str) -> bool {
+        let mut pools = self.brokers.iter().flat_map(|brokers| &brokers.config(0).pools);
+        pools.any(|pool| pool.name == name)
     }
 
     pub fn folder(&self) -> &Path {
@@ -373,7 +402,11 @@ impl Session {
 }
 
 /// Starts the brokers of a scenario, and pins this thread, which starts the load, to the remaining cores.
-fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<(Brokers, Label)> {
+fn start_brokers(
+    target: &Target,
+    scenario: &Scenario,
+    folder: &Path,
+) -> Result<(Brokers, Label, Cores)> {
     let program = target.binary.clone().map_or(Program::Linked, Program::Binary);
     let wanted = &scenario.broker;
     let text = toml::to_string(&wanted.settings)?;
@@ -390,7 +423,8 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
             let name = || path.display().to_string();
             let layout = std::fs::read_to_string(path).with_context(name)?;
             let config = Config::load_with_layout(&text, &layout, []).with_context(name)?;
-            let cores = Cores::of_layout(&layout, &config).with_context(name)?;
+            let cores = Cores::of_layout(&layout, &config, scenario.topics.pool.is_some())
+                .with_context(name)?;
             (config, cores)
         }
     };
@@ -440,7 +474,7 @@ fn start_brokers(target: &Target, scenario: &Scenario, folder: &Path) -> Result<
         1 => format!("{name} ({shards} in all)"),
         count => format!("{count} x {name} ({shards} each)"),
     };
-    Ok((brokers, Label { origin, text, settings }))
+    Ok((brokers, Label { origin, text, settings }, cores))
 }
 
 fn resolve(names: &[String]) -> Result<Vec<SocketAddr>> {

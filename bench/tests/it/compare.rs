@@ -57,3 +57,30 @@ fn two_brokers_are_measured_in_turns() {
     let Some((_machine, folder)) = machine::shared() else { return };
     compare(&words("compare own own --rounds 3 --seconds 0.2"), folder.path());
 }
+
+#[test]
+fn layouts_with_and_without_the_pool_are_measured_beside_a_neighbour() {
+    let Some((_machine, folder)) = machine::alone() else { return };
+    let write = |name: &str, text: &str| {
+        let path = folder.path().join(name);
+        std::fs::write(&path, text).unwrap();
+        path.to_str().unwrap().to_owned()
+    };
+    let cores: Vec<usize> = corelog_tuning::allowed_cores().into_iter().cycle().take(2).collect();
+    let layout = format!("cores = {cores:?}\nruntime.share_cores = true\n");
+    let plain = write("plain.toml", &layout);
+    let pooled = write("pooled.toml", &format!("{layout}[[pools]]\nname = 'fast'\nshards = 1"));
+    let scenario = write(
+        "load.toml",
+        "title = 'ticks'\nseconds = 1\nschedule = { kind = 'poisson', per_second = 300 }\n\
+         topics.pool = 'fast'\nneighbour = { per_second = 1000, bytes = 100, busy_percent = 50 }",
+    );
+
+    let mut line = words("compare own own --rounds 3 --seconds 0.2 --scenario");
+    line.extend([scenario.as_str(), "--layouts", plain.as_str(), pooled.as_str()]);
+    compare(&line, folder.path());
+
+    line.pop();
+    line.push(&plain);
+    fails(measuring(&line, folder.path()), "fast");
+}

@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::message::{
-    Encoder, Message, Status, StatusReply, TopicCreate, TopicDescribe, TopicDescribeReply,
-    TopicInfo, TopicSettings,
+    Encoder, Message, Status, StatusReply, TopicCreate, TopicDelete, TopicDescribe,
+    TopicDescribeReply, TopicInfo, TopicSettings,
 };
 
 use super::wire;
@@ -34,6 +34,11 @@ impl Admin {
             timeout_ms: 10_000,
         };
         self.ask(&request, FrameKind::TopicCreateReply).map(drop)
+    }
+
+    pub fn delete_topic(&mut self, name: &str) -> Result<()> {
+        let request = TopicDelete { name: name.to_owned(), timeout_ms: 10_000 };
+        self.ask(&request, FrameKind::TopicDeleteReply).map(drop)
     }
 
     /// A topic's partitions with their leaders, and the brokers.

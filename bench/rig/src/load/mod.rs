@@ -7,6 +7,7 @@
 pub mod admin;
 mod connection;
 mod generator;
+pub mod neighbour;
 pub mod wire;
 
 use std::net::SocketAddr;

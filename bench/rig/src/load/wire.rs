@@ -15,6 +15,8 @@ use corelog_protocol::preamble::Preamble;
 use corelog_protocol::produce::{Produce, ProduceAck};
 use corelog_protocol::{Durability, ErrorCode};
 
+const CLIENT_NAME: &str = "corelog-bench";
+
 /// Every frame of the bare loop is smaller.
 pub const FRAME_BYTES_MAX: u32 = 1 << 20;
 
@@ -40,16 +42,25 @@ pub struct Frame<'a> {
 
 /// The first bytes of a connection: preamble and hello.
 pub fn opening(shard: ShardId) -> Vec<u8> {
+    opening_as(shard, CLIENT_NAME)
+}
+
+fn opening_as(shard: ShardId, name: &str) -> Vec<u8> {
     let mut bytes = Preamble { shard }.encode().to_vec();
-    Hello::new("corelog-bench").encode(0, &mut bytes);
+    Hello::new(name).encode(0, &mut bytes);
     bytes
 }
 
 /// Exchanges hellos on a new, blocking connection.
-pub fn greet(mut socket: TcpStream, shard: ShardId) -> Result<TcpStream> {
+pub fn greet(socket: TcpStream, shard: ShardId) -> Result<TcpStream> {
+    greet_as(socket, shard, CLIENT_NAME)
+}
+
+/// The same under the name of another application.
+pub fn greet_as(mut socket: TcpStream, shard: ShardId, name: &str) -> Result<TcpStream> {
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(ANSWER_TIME_MAX))?;
-    socket.write_all(&opening(shard))?;
+    socket.write_all(&opening_as(shard, name))?;
     HelloReply::decode(&read_control(&mut socket, FrameKind::HelloReply)?)?;
     Ok(socket)
 }

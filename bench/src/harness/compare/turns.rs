@@ -78,6 +78,13 @@ pub fn measure(given: [&str; 2], target: &Target, arguments: &Arguments) -> Resu
         "one side is an open loop and the other a closed one: they have no figure in common"
     );
 
+    // A layout without the pool serves the topics on its ordinary shards. If both lack it, the brokers refuse them.
+    match (a.has_its_pool(), b.has_its_pool()) {
+        (false, true) => a.scenario.topics.pool = None,
+        (true, false) => b.scenario.topics.pool = None,
+        _ => {}
+    }
+
     let is_interrupted = match take_turns([&mut a, &mut b], arguments) {
         Err(error) if error.is::<Interrupted>() && a.blocks.len() >= BLOCKS_MIN => true,
         result => result.map(|()| false)?,
@@ -168,6 +175,10 @@ impl Side {
             bench_limits: Vec::new(),
             is_clean: true,
         })
+    }
+
+    fn has_its_pool(&self) -> bool {
+        self.scenario.topics.pool.as_ref().is_some_and(|pool| self.session.has_pool(pool))
     }
 
     fn take_turn(&mut self, arguments: &Arguments) -> Result<Measured> {

@@ -26,6 +26,7 @@ shipped! {
     "cold-backlog",
     "wide-following",
     "fan-out",
+    "beside-a-neighbour",
     "end-to-end",
     "consumer-group",
     "work-queue",
