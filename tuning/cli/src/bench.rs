@@ -60,11 +60,7 @@ pub struct Trial {
 
 impl BenchProgram {
     pub fn find(&self) -> Result<PathBuf> {
-        let beside = std::env::current_exe().ok().map(|own| own.with_file_name(NAME));
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let mut candidates =
-            beside.into_iter().chain(std::env::split_paths(&path).map(|it| it.join(NAME)));
-        self.bench.clone().or_else(|| candidates.find(|it| it.is_file())).ok_or(Error::BenchMissing)
+        self.bench.clone().or_else(|| files::find_program(NAME)).ok_or(Error::BenchMissing)
     }
 }
 
@@ -180,9 +176,9 @@ impl Bench {
 }
 
 impl Load {
-    /// A producer has five batches in flight per partition. With four partitions per lane, that is not the limit.
-    pub fn saturating(record_bytes: u64, lanes: u64) -> Self {
-        Self { pace: Pace::Saturating, record_bytes, partitions: lanes.saturating_mul(4).min(1000) }
+    /// A producer has five batches in flight per partition. With four partitions, that is not the limit.
+    pub fn saturating(record_bytes: u64) -> Self {
+        Self { pace: Pace::Saturating, record_bytes, partitions: 4 }
     }
 
     fn scenario(&self) -> String {

@@ -139,9 +139,6 @@ pub struct Network {
 pub struct Broker {
     pub acks: Vec<Ack>,
     pub records: Vec<RecordCost>,
-    /// The same with two shards, which share both cores with the load.
-    #[serde(default)]
-    pub records_on_shared_cores: Vec<RecordCost>,
 }
 
 /// Response time of durable records of [`LIGHT_RECORD_BYTES`] that arrive at random.

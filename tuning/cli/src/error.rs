@@ -13,6 +13,8 @@ pub enum Error {
     Content { path: PathBuf, reason: String },
     #[error("Cannot measure {subject}: {source}.")]
     Measurement { subject: String, source: io::Error },
+    #[error("Cannot read the load of the cluster: {0}.")]
+    Cluster(String),
     #[error("Cannot plan: {0}.")]
     Plan(String),
     #[error(

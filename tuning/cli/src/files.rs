@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -44,4 +44,12 @@ pub fn create_folder(path: &Path) -> Result<()> {
 pub fn temporary_folder(parent: &Path) -> Result<tempfile::TempDir> {
     let folder = tempfile::Builder::new().prefix("corelog-tune-").tempdir_in(parent);
     folder.map_err(Error::file("create a folder in", parent))
+}
+
+/// Looks for a program beside this one, and then in `PATH`.
+pub fn find_program(name: &str) -> Option<PathBuf> {
+    let beside = std::env::current_exe().ok().map(|own| own.with_file_name(name));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let in_path = std::env::split_paths(&path).map(|folder| folder.join(name));
+    beside.into_iter().chain(in_path).find(|program| program.is_file())
 }

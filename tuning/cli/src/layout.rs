@@ -27,9 +27,16 @@ pub struct Layout {
     pub cores: Vec<usize>,
     /// Limits `cores` to its first entries. 0: no limit.
     shards: usize,
+    /// The pools take the last shards, in this order.
+    pub pools: Vec<Pool>,
     pub runtime: Runtime,
     pub host: HostSettings,
-    pub sizing: Sizing,
+}
+
+#[derive(Clone, Deserialize)]
+pub struct Pool {
+    pub name: String,
+    pub shards: u16,
 }
 
 #[derive(Default, Deserialize)]
@@ -45,6 +52,7 @@ pub struct HostSettings {
     pub data: Vec<PathBuf>,
     pub interrupt_cores: Vec<usize>,
     pub client_cores: Vec<usize>,
+    pub other_cores: Vec<usize>,
     pub governor: Option<String>,
     pub idle_exit_us_max: Option<u64>,
     pub scheduler: Option<String>,
@@ -52,17 +60,6 @@ pub struct HostSettings {
     pub open_files: Option<u64>,
     pub memlock_bytes: Option<u64>,
     pub sysctl: BTreeMap<String, u32>,
-}
-
-/// The load that the layout was planned for, and the predictions that `verify` measures.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Sizing {
-    pub records_per_second: u64,
-    pub record_bytes: u64,
-    pub partitions_min: u64,
-    pub local_records_per_second_max: Option<u64>,
-    pub durable_p50_us: Option<u64>,
 }
 
 impl Layout {
@@ -87,6 +84,10 @@ impl Layout {
         if let Some(word) = words.find(|word| word.is_empty() || !word.chars().all(is_letter)) {
             return Err(Error::content(path, format!("{word:?} in [host] must be a single word.")));
         }
+        if let Some(id) = layout.host.other_cores.iter().find(|id| layout.cores.contains(id)) {
+            let reason = format!("core {id} has a shard: remove it from `host.other_cores`.");
+            return Err(Error::content(path, reason));
+        }
         Ok(layout)
     }
 
@@ -95,9 +96,9 @@ impl Layout {
     pub fn read_with_host(path: &Path, root: &Path, data: &[PathBuf]) -> Result<(Self, Host)> {
         let layout = Self::read(path)?;
         let host = Host::read(root, if data.is_empty() { &layout.host.data } else { data })?;
-        let named =
-            [&layout.broker_cores()[..], &layout.host.interrupt_cores, &layout.host.client_cores]
-                .concat();
+        let HostSettings { interrupt_cores, client_cores, other_cores, .. } = &layout.host;
+        let mut named = layout.broker_cores();
+        named.extend(interrupt_cores.iter().chain(client_cores).chain(other_cores));
         match named.iter().find(|id| host.topology.core(**id).is_none()) {
             Some(id) => Err(Error::content(
                 path,
@@ -105,6 +106,18 @@ impl Layout {
             )),
             None => Ok((layout, host)),
         }
+    }
+
+    /// The name of the pool that has this shard.
+    pub fn pool_of(&self, shard: usize) -> Option<&str> {
+        let mut first = self.cores.len();
+        for pool in self.pools.iter().rev() {
+            first = first.saturating_sub(usize::from(pool.shards));
+            if shard >= first {
+                return Some(&pool.name);
+            }
+        }
+        None
     }
 
     /// Cores of all threads of the broker.

@@ -2,10 +2,12 @@
 //!
 //! [`host`] reads a machine or its recording. [`probe`] writes a [`capacity`], and [`plan`] turns both into a
 //! [`layout`]. Only [`apply`] changes settings of the host. Brokers are started only through [`mod@bench`].
+//! [`cluster`] reads the load of brokers that already run.
 
 mod apply;
 mod bench;
 mod capacity;
+mod cluster;
 mod error;
 mod files;
 mod host;
@@ -16,7 +18,6 @@ mod plan;
 mod probe;
 mod prove;
 mod text;
-mod verify;
 
 use std::process::ExitCode;
 
@@ -36,8 +37,6 @@ enum Command {
     Plan(plan::Arguments),
     /// Run a scenario on two layouts in turns, and say which is better
     Prove(prove::Arguments),
-    /// Measure the predictions of a layout. Exits with 1 if one is off by more than 25 %
-    Verify(verify::Arguments),
     /// List the changes of the host that a layout asks for; make them with --yes
     Apply(apply::Arguments),
     /// Restore every value that `apply` has changed
@@ -59,7 +58,6 @@ fn main() -> ExitCode {
 fn run(command: Command) -> Result<ExitCode> {
     match command {
         Command::Inspect(arguments) => return inspect::run(&arguments),
-        Command::Verify(arguments) => return verify::run(&arguments),
         Command::Probe(arguments) => probe::run(&arguments)?,
         Command::Plan(arguments) => plan::run(&arguments)?,
         Command::Prove(arguments) => prove::run(&arguments)?,

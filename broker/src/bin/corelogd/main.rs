@@ -68,7 +68,7 @@ struct Arguments {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Layout from `corelog-tune plan`: cores, lanes, memory and flush method. Overrides the file.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", env = "CORELOG_LAYOUT")]
     layout: Option<PathBuf>,
     /// Data directory. Repeat the option for several disks. Overrides the file.
     #[arg(long, value_name = "DIRECTORY")]

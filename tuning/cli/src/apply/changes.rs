@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::fence;
 use super::setting::{Limit, Setting, start_time};
 use crate::error::{Error, Result};
 use crate::host::{Host, distinct};
-use crate::inspect::HUGE_PAGES;
+use crate::inspect::{HUGE_PAGES, WORKER_MASK};
 use crate::layout::{Layout, sysctl_path};
 use crate::{files, text};
 
@@ -32,6 +33,10 @@ impl Changes {
         let wanted = &layout.host;
         changes.add_interrupts(host, &wanted.interrupt_cores);
         changes.add_cores(host, layout);
+        if !wanted.other_cores.is_empty() {
+            let present = host.tree.text(WORKER_MASK).unwrap_or_default();
+            changes.add(WORKER_MASK, &fence::mask(&wanted.other_cores, &present), &[]);
+        }
         if let Some(scheduler) = &wanted.scheduler {
             if host.disks().is_empty() {
                 changes

@@ -1,6 +1,7 @@
 //! `apply` and `revert`: change the host as the table `[host]` of a layout asks, and change it back.
 
 mod changes;
+mod fence;
 mod journal;
 mod persist;
 mod setting;
@@ -8,6 +9,7 @@ mod setting;
 use std::path::PathBuf;
 
 pub use changes::Changes;
+pub use fence::{BROKER_SLICE, is_fenced};
 pub use journal::Journal;
 
 use crate::error::{Error, Result};
@@ -74,6 +76,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         changes.add_limits(&layout, pid)?;
     } else if layout.host.open_files.or(layout.host.memlock_bytes).is_some() {
         changes.notes.push("Limits belong to a process: set them with --pid or --persist.".into());
+    }
+    if !layout.host.other_cores.is_empty() {
+        changes.notes.push("Only --persist keeps other programs off the shards' cores.".into());
     }
     changes.list.iter().for_each(|change| say(&change.to_string()));
     changes.notes.iter().for_each(|note| say_wrapped(&format!("Note: {note}")));

@@ -2,27 +2,18 @@
 
 use std::path::Path;
 
+use super::fence::{self, BROKER_SLICE};
 use crate::error::{Error, Result};
 use crate::host::{Device, Host};
 use crate::layout::Layout;
 use crate::{files, text};
-
-/// A drop-in can only replace the whole command of a service. The operator may have changed that command, and its
-/// program's path depends on the installation, so `layout.conf` leaves it alone.
-const BROKER_STEP: &str = "\
-These files do not pass the layout to the broker. Run `systemctl edit corelogd`, and enter:
-  [Service]
-  ExecStart=
-  ExecStart=/usr/bin/corelogd --config /etc/corelog/corelogd.toml --layout /etc/corelog/layout.toml
-If `systemctl cat corelogd` shows another path or other options, keep those and add --layout.
-Then run `systemctl restart corelogd`.";
 
 pub fn write(folder: &Path, host: &Host, layout: &Layout, layout_path: &Path) -> Result<()> {
     let program =
         std::env::current_exe().map_err(Error::file("find", Path::new("corelog-tune")))?;
     let sysctls = layout.host.sysctl.iter().map(|(name, value)| format!("{name} = {value}\n"));
     let rule = |disk| Some(udev_rule(host, disk, layout.host.scheduler.as_ref()?));
-    for (name, content) in [
+    let settings = [
         (
             "corelog/layout.toml",
             files::read(layout_path).map_err(Error::file("read", layout_path))?,
@@ -31,7 +22,9 @@ pub fn write(folder: &Path, host: &Host, layout: &Layout, layout_path: &Path) ->
         ("systemd/system/corelogd.service.d/layout.conf", drop_in(layout)),
         ("sysctl.d/90-corelog.conf", sysctls.collect()),
         ("udev/rules.d/90-corelog.rules", host.disks().into_iter().filter_map(rule).collect()),
-    ] {
+    ];
+    let settings = settings.into_iter().map(|(name, content)| (name.to_owned(), content));
+    for (name, content) in settings.chain(fence::drop_ins(&layout.host.other_cores)) {
         // An empty file is written too: it replaces that of an earlier layout.
         let path = folder.join(name);
         files::create_folder(path.parent().unwrap_or(folder))?;
@@ -40,12 +33,15 @@ pub fn write(folder: &Path, host: &Host, layout: &Layout, layout_path: &Path) ->
     }
     text::say(&format!(
         "\nThe service runs {} as root: make sure that only root can replace that file.\nThe \
-         limits in layout.conf replace those of corelogd.service.\nTo install:\n  cp -r {}/. \
+         limits in layout.conf replace those of corelogd.service.\nTo install, and restart the broker:\n  cp -r {}/. \
          /etc/ && systemctl daemon-reload && systemctl enable corelog-tune && systemctl restart \
-         corelog-tune\n\n{BROKER_STEP}",
+         corelog-tune && systemctl try-restart corelogd",
         program.display(),
         text::shell_word(&folder.to_string_lossy())
     ));
+    if let Some(advice) = fence::boot_advice(host, layout) {
+        text::say(&format!("\n{advice}"));
+    }
     Ok(())
 }
 
@@ -65,7 +61,11 @@ fn unit(program: &Path, layout: &Layout) -> String {
 }
 
 fn drop_in(layout: &Layout) -> String {
-    let mut unit = String::from("[Service]\n");
+    // A variable leaves the service's command as the operator has written it.
+    let mut unit = String::from("[Service]\nEnvironment=CORELOG_LAYOUT=/etc/corelog/layout.toml\n");
+    if !layout.host.other_cores.is_empty() {
+        unit += &format!("Slice={BROKER_SLICE}\n");
+    }
     if !layout.cores.is_empty() {
         // The empty assignment resets the list. Otherwise systemd adds these cores to those of the unit.
         unit += &format!("CPUAffinity=\nCPUAffinity={}\n", text::cores(&layout.broker_cores()));

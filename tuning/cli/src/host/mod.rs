@@ -148,6 +148,11 @@ impl Host {
         self.disks().into_iter().chain(&self.cards).collect()
     }
 
+    /// The speed of a network card's link, per second.
+    pub fn megabits(&self, card: &Device) -> Option<u32> {
+        self.tree.number::<u32>(&card.file("speed")).filter(|speed| *speed > 0)
+    }
+
     /// Whether a disk has moving heads. Virtual disks claim that whatever their medium is.
     pub fn is_spinning(&self, disk: &Device) -> bool {
         self.tree.number(&disk.file("queue/rotational")) == Some(1)

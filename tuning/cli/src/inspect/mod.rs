@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use console::{Color, style};
 pub use fact::{Fact, Grade};
-pub use processor::IDLE_EXIT_US_MAX;
+pub use processor::{IDLE_EXIT_US_MAX, WORKER_MASK};
 pub use storage::flush_doubt;
 pub use system::{HUGE_PAGES, OPEN_FILES_MIN};
 

@@ -10,6 +10,8 @@ use crate::text::{bandwidth, bytes, cores, time};
 
 /// Longest acceptable exit from a C-state. It admits C1 and C1E, and is small beside a durable write.
 pub const IDLE_EXIT_US_MAX: u64 = 10;
+/// The cores of the kernel's workers that are not bound to one core, as a hexadecimal mask.
+pub const WORKER_MASK: &str = "sys/devices/virtual/workqueue/cpumask";
 
 pub fn add(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
     topology(facts, host, measured);
@@ -200,6 +202,17 @@ fn competition(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
             waiting > Some(0.1),
             Warning,
             "ps -eo pcpu,psr,pid,comm --sort=-pcpu | head  # then move or stop them",
+        );
+    let mask = tree.text(WORKER_MASK);
+    let digits = mask.iter().flat_map(|mask| mask.chars()).filter_map(|digit| digit.to_digit(16));
+    let worker_cores = digits.map(u32::count_ones).sum::<u32>() as usize;
+    facts
+        .add("cpu.worker_mask", mask)
+        .why("Unless cores are set apart, the kernel's workers and other programs take turns with the shards.")
+        .flag(
+            worker_cores >= host.topology.cores.len() && host.topology.cores.len() > 1,
+            Advice,
+            "corelog-tune plan && corelog-tune apply --persist etc  # this mask, AllowedCPUs, isolcpus",
         );
     let no_quota = "systemctl set-property corelogd CPUQuota=  # container: a cpuset, no CPU limit";
     facts

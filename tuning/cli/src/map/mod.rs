@@ -1,6 +1,7 @@
 //! `map`: draws NUMA nodes, caches and cores, with their roles and interrupts. This file decides the content;
 //! `terminal.rs` and `page.rs` draw it.
 
+mod load;
 mod page;
 mod terminal;
 
@@ -9,6 +10,7 @@ use std::path::{Path, PathBuf};
 pub use terminal::terminal;
 
 use crate::capacity::CapacityFile;
+use crate::cluster::LoadSource;
 use crate::error::Result;
 use crate::host::{Core, CoreKind, Device, Host, Interrupt, NODE, Source, distinct, ids};
 use crate::layout::{self, Layout};
@@ -21,6 +23,8 @@ pub struct Arguments {
     /// Write one self-contained page with map, findings, layout and measurements
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: LoadSource,
     #[command(flatten)]
     source: Source,
     #[command(flatten)]
@@ -52,6 +56,8 @@ struct Cell {
 #[derive(Clone, Copy)]
 enum Role {
     Shard(usize),
+    /// A shard of a pool.
+    Pooled(usize),
     Interrupts,
     Housekeeping,
     Clients,
@@ -62,8 +68,7 @@ enum Role {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     let source = &arguments.source;
-    let default =
-        Some(Path::new(layout::FILE)).filter(|it| it.exists() && source.host == Path::new("/"));
+    let default = Some(Path::new(layout::FILE)).filter(|path| path.exists());
     let path = arguments.layout.as_deref().or(default);
     let (layout, host) = match path {
         Some(path) => {
@@ -71,15 +76,19 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         }
         None => (None, source.read()?),
     };
+    let load = arguments.cluster.read()?.map(|observed| load::section(&observed, layout.as_ref()));
     let Some(out) = &arguments.html else {
         text::say(&terminal(&host, layout.as_ref()));
+        if let Some(load) = load {
+            text::say(&format!("\n{}", text::table(&load.header, load.rows)));
+        }
         return Ok(());
     };
     let capacity = arguments.capacity.read(&host)?;
     let layout_text = path.and_then(|path| files::read(path).ok());
     files::write(
         out,
-        &page::render(&host, layout.as_ref().zip(layout_text.as_deref()), capacity.as_ref()),
+        &page::render(&host, layout.as_ref().zip(layout_text.as_deref()), capacity.as_ref(), load),
     )?;
     text::say(&format!("Wrote {}.", out.display()));
     Ok(())
@@ -158,15 +167,30 @@ fn roles(layout: &Layout, id: usize) -> Vec<Role> {
         (&layout.host.client_cores, Role::Clients),
     ];
     let others = others.into_iter().filter(|(cores, _)| cores.contains(&id)).map(|(_, role)| role);
-    shards.map(|(shard, _)| Role::Shard(shard)).chain(others).collect()
+    let shards = shards.map(|(shard, _)| match layout.pool_of(shard) {
+        Some(_) => Role::Pooled(shard),
+        None => Role::Shard(shard),
+    });
+    shards.chain(others).collect()
 }
 
-/// Names the cores that are offline or isolated, which the cells do not show.
-fn remarks(host: &Host) -> Vec<String> {
-    let lists = [
-        ("Offline", host.topology.offline.clone()),
-        ("Isolated", host.topology.ids_where(|it| it.is_isolated)),
+/// Names the cores that are offline, isolated or in each pool, which the cells do not show.
+fn remarks(host: &Host, layout: Option<&Layout>) -> Vec<String> {
+    let mut lists = vec![
+        ("Offline".to_owned(), host.topology.offline.clone()),
+        ("Isolated".to_owned(), host.topology.ids_where(|core| core.is_isolated)),
     ];
+    if let Some(layout) = layout {
+        for pool in &layout.pools {
+            let shards = layout.cores.iter().enumerate();
+            let own =
+                shards.filter(|(shard, _)| layout.pool_of(*shard) == Some(pool.name.as_str()));
+            lists.push((
+                format!("Cores of the pool {}", pool.name),
+                own.map(|(_, core)| *core).collect(),
+            ));
+        }
+    }
     let named = lists.into_iter().filter(|(_, cores)| !cores.is_empty());
     named.map(|(name, cores)| format!("{name}: {}.", text::cores(&cores))).collect()
 }
@@ -175,6 +199,7 @@ impl Role {
     fn name(self) -> &'static str {
         match self {
             Self::Shard(_) => "shard",
+            Self::Pooled(_) => "pool",
             Self::Interrupts => "interrupts",
             Self::Housekeeping => "housekeeping",
             Self::Clients => "clients",

@@ -9,10 +9,16 @@ use crate::probe::{self, Section};
 use crate::text;
 
 /// `layout` comes with its text, whose comments are the reasons.
-pub fn render(host: &Host, layout: Option<(&Layout, &str)>, capacity: Option<&Capacity>) -> String {
+pub fn render(
+    host: &Host,
+    layout: Option<(&Layout, &str)>,
+    capacity: Option<&Capacity>,
+    load: Option<Section>,
+) -> String {
     let facts = inspect::facts(host, capacity);
     let mut body = element("h1", &host.title()) + &element("p", &inspect::summary(&facts));
     body += &map(host, layout.map(|it| it.0));
+    body.extend(load.map(table));
     let (findings, others): (Vec<_>, Vec<_>) = facts.iter().partition(|fact| fact.is_finding());
     body += "<h2>Findings</h2>";
     body.extend(findings.into_iter().map(fact));
@@ -34,7 +40,7 @@ fn map(host: &Host, layout: Option<&Layout>) -> String {
     let mut html = String::from("<h2>Cores</h2>");
     let key =
         "Each box is a physical core. The tags “disk” and “net” show where interrupts arrive now.";
-    html += &element("p", &format!("{key} {}", remarks(host).join(" ")));
+    html += &element("p", &format!("{key} {}", remarks(host, layout).join(" ")));
     html += "<div class=\"nodes\">";
     for node in nodes(host, layout) {
         html += &format!("<section>{}", element("h3", &node.title));
@@ -69,6 +75,7 @@ fn cell(cell: &Cell) -> String {
     for role in &cell.roles {
         html += &match role {
             Role::Shard(number) => element("span", &format!("shard {number}")),
+            Role::Pooled(number) => element("span", &format!("pool shard {number}")),
             _ => element("span", role.name()),
         };
     }

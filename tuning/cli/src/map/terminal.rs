@@ -56,7 +56,7 @@ pub fn terminal(host: &Host, layout: Option<&Layout>) -> String {
         lines.push(format!("╰{}╯", "─".repeat(inner + 2)));
     }
     lines.extend(flow(legend(&cells).iter().map(String::as_str), "   ", inner + 4));
-    lines.extend(remarks(host).iter().map(|it| wrap(it, width)));
+    lines.extend(remarks(host, layout).iter().map(|it| wrap(it, width)));
     lines.join("\n")
 }
 
@@ -94,6 +94,7 @@ fn label(cell: &Cell, widths: [usize; 3]) -> String {
 fn symbol(role: Role) -> String {
     match role {
         Role::Shard(number) => style(format!("S{number}")).green().to_string(),
+        Role::Pooled(number) => style(format!("P{number}")).green().bold().to_string(),
         Role::Interrupts => style("I").yellow().to_string(),
         Role::Housekeeping => style("H").cyan().to_string(),
         Role::Clients => style("C").magenta().to_string(),
@@ -107,6 +108,7 @@ fn legend(cells: &[&Cell]) -> Vec<String> {
     let mut items = vec!["box: physical core".to_owned()];
     for role in [
         Role::Shard(0),
+        Role::Pooled(1),
         Role::Interrupts,
         Role::Housekeeping,
         Role::Clients,

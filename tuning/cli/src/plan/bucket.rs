@@ -25,7 +25,7 @@ impl Workload {
 
 impl Planner<'_> {
     pub(super) fn write_bucket(&self, document: &mut Document, led_lanes: u64) {
-        let workload = self.workload;
+        let workload = self.inputs.workload;
         let (Some(_), Some(retention_days), Some(local_days)) =
             (workload.local_days, workload.retention_days, workload.days_on_disk())
         else {
@@ -33,7 +33,7 @@ impl Planner<'_> {
         };
 
         let record_bytes = workload.record_bytes + RECORD_OVERHEAD_BYTES + BATCH_OVERHEAD_BYTES;
-        let stored_daily = record_bytes as f64 * workload.rate as f64 * 86_400.0;
+        let stored_daily = record_bytes as f64 * workload.rate() as f64 * 86_400.0;
         let slack_bytes = led_lanes * workload.replicas * LANE_SLACK_BYTES + RESERVE_BYTES;
         let disk_bytes = ((2.0 * local_days * stored_daily) as u64).saturating_add(slack_bytes);
         let reason = "Twice --local-days, four segments per replica, and the reserve. The second half holds \

@@ -36,10 +36,14 @@ impl Document {
         self.text += &(text::wrap(&format!("{key} = {cores:?}"), WIDTH, "", "    ") + "\n");
     }
 
-    /// Reports a requirement that the host does not meet, in the file and on the terminal.
+    /// Says something in the file and on the terminal.
+    pub fn note(&mut self, sentence: &str) {
+        self.comment(sentence);
+        self.summary.push(sentence.to_owned());
+    }
+
+    /// Reports a requirement that the host does not meet.
     pub fn warn(&mut self, sentence: &str) {
-        let sentence = format!("WARNING: {sentence}");
-        self.comment(&sentence);
-        self.summary.push(sentence);
+        self.note(&format!("WARNING: {sentence}"));
     }
 }

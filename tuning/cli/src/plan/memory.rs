@@ -23,7 +23,7 @@ const CONNECTIONS_DEFAULT: u64 = 10_000;
 
 impl Planner<'_> {
     pub fn write_budget(&self, document: &mut Document) {
-        let memory = self.host.memory_bytes();
+        let memory = self.inputs.host.memory_bytes();
         let default = default_shard_bytes(memory, self.shards());
         // The other half is for indexes and sockets.
         let most = (memory.unwrap_or(u64::MAX) / 2 / self.shards()).min(1 << 40);
@@ -39,9 +39,9 @@ impl Planner<'_> {
         let reason = format!(
             "{}, {origin}. --topics {}, --groups {} and --clients {} need {}.",
             bytes(budget),
-            self.workload.topics,
-            self.workload.groups,
-            self.workload.clients,
+            self.inputs.workload.topics,
+            self.inputs.workload.groups,
+            self.inputs.workload.clients,
             bytes(needed)
         );
         document.number("shard_bytes", budget, &reason);
@@ -57,7 +57,7 @@ impl Planner<'_> {
 
     /// The least budget of one shard, in bytes.
     fn needed_budget(&self) -> u64 {
-        let workload = self.workload;
+        let workload = self.inputs.workload;
         let partitions = workload.topics * workload.topic_partitions;
         let group_partitions =
             workload.group_partitions.unwrap_or(partitions.min(GROUP_PARTITIONS_DEFAULT));
@@ -74,13 +74,13 @@ impl Planner<'_> {
 
     /// The limit of one shard's connections.
     pub fn connections_max(&self) -> u64 {
-        (2 * self.workload.clients).max(CONNECTIONS_DEFAULT)
+        (2 * self.inputs.workload.clients).max(CONNECTIONS_DEFAULT)
     }
 
     /// Writes nothing if the default is enough.
     pub fn write_network(&self, document: &mut Document) {
         if self.connections_max() > CONNECTIONS_DEFAULT {
-            let clients = count(self.workload.clients as f64);
+            let clients = count(self.inputs.workload.clients as f64);
             let reason = format!(
                 "Twice the {clients} clients, since one account never gets all connections."
             );

@@ -4,28 +4,34 @@ mod bucket;
 mod document;
 mod memory;
 mod model;
+mod neighbour;
 mod placement;
+mod pools;
 mod settings;
 mod sizing;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::value_parser;
 use corelog_tuning::SHARD_BYTES_MIN;
 use document::Document;
-use placement::Placement;
+use neighbour::Victims;
+use placement::{Demand, Placement};
 
+use crate::apply::{BROKER_SLICE, is_fenced};
 use crate::capacity::{Capacity, CapacityFile};
+use crate::cluster::{LoadSource, Observed};
 use crate::error::{Error, Result};
-use crate::host::{Host, Source, parse_cores};
+use crate::host::{Device, Host, Source, parse_cores};
 use crate::inspect::{self, Grade};
-use crate::layout::{self, Layout};
+use crate::layout::{self, Layout, Pool};
 use crate::{files, map, text};
 
 /// The broker's default for `memory.io_bytes`.
 pub const IO_BYTES: u64 = 10 << 20;
 /// Each ring of a shard registers the I/O memory.
 pub const RINGS_PER_SHARD: u64 = 3;
+const RATE_DEFAULT: u64 = 1000;
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -33,6 +39,11 @@ pub struct Arguments {
     wishes: Wishes,
     #[command(flatten)]
     workload: Workload,
+    #[command(flatten)]
+    cluster: LoadSource,
+    /// Topic of the running cluster that shall get a pool; may be repeated [default: the quiet topics of a busy shard]
+    #[arg(long, value_name = "NAME", requires = "observed")]
+    topic: Vec<String>,
     #[command(flatten)]
     source: Source,
     #[command(flatten)]
@@ -43,14 +54,20 @@ pub struct Arguments {
 }
 
 /// The operator's choices about cores.
-#[derive(clap::Args, Default)]
+#[derive(clap::Args, Clone, Default)]
 struct Wishes {
     /// The figure to optimize
     #[arg(long, value_enum, default_value_t)]
     goal: Goal,
-    /// Number of shards [default: by goal, quota and memory]
+    /// Number of shards outside of the pools [default: the fewest that carry the load]
     #[arg(long, value_parser = value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
+    /// Reserve so many cores for the topics of a pool, as in fast=1; may be repeated
+    #[arg(long = "pool", value_name = "NAME=CORES", value_parser = pools::parse)]
+    pools: Vec<Pool>,
+    /// Network card of the broker [default: the fastest, if all are on one NUMA node]
+    #[arg(long, value_name = "NAME")]
+    nic: Option<String>,
     /// Use only these cores, for example 0-7,16-23
     #[arg(long, value_name = "LIST", value_parser = core_list)]
     cores: Option<Box<[usize]>>,
@@ -66,16 +83,19 @@ enum Goal {
     Throughput,
 }
 
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 struct Workload {
-    /// Records per second that this broker stores, as leader or follower
-    #[arg(long, default_value_t = 1000, value_parser = value_parser!(u64).range(1..=1_000_000_000))]
-    rate: u64,
+    /// Records per second that this broker stores, as leader or follower [default: 1000; for throughput, the shards can fill the network]
+    #[arg(long, conflicts_with = "observed", value_parser = value_parser!(u64).range(1..=1_000_000_000))]
+    rate: Option<u64>,
+    /// Mean number of records in a batch
+    #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = value_parser!(u64).range(1..))]
+    batch_records: u64,
     /// Copies of each record in the cluster; 1 for a single broker
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(1..=7))]
     replicas: u64,
     /// Mean size of a record
-    #[arg(long, value_name = "BYTES", default_value_t = 1000, value_parser = value_parser!(u64).range(1..=16 << 20))]
+    #[arg(long, value_name = "BYTES", default_value_t = 1000, conflicts_with = "observed", value_parser = value_parser!(u64).range(1..=16 << 20))]
     record_bytes: u64,
     /// Warn if the disk may not hold this many days
     #[arg(long, value_name = "DAYS", value_parser = text::number_within(0.0, 36_500.0))]
@@ -100,26 +120,96 @@ struct Workload {
     clients: u64,
 }
 
-/// The inputs of all decisions after the placement.
-struct Planner<'a> {
+impl Workload {
+    fn rate(&self) -> u64 {
+        self.rate.unwrap_or(RATE_DEFAULT)
+    }
+
+    /// Takes rate and size from a running cluster, whose brokers are assumed to store equal parts.
+    fn follow(&mut self, observed: &Observed) {
+        let total = observed.total();
+        let brokers = observed.brokers().len() as u64;
+        self.replicas = self.replicas.min(brokers);
+        self.rate = Some((total.records_in.saturating_mul(self.replicas) / brokers).max(1));
+        self.record_bytes = total.record_bytes().unwrap_or(self.record_bytes);
+    }
+}
+
+/// The facts and wishes from which the placement follows.
+#[derive(Clone, Copy)]
+struct Inputs<'a> {
     host: &'a Host,
+    card: Option<&'a Device>,
     capacity: Option<&'a Capacity>,
+    observed: Option<&'a Observed>,
     wishes: &'a Wishes,
     workload: &'a Workload,
+}
+
+/// Makes all decisions after the placement.
+struct Planner<'a> {
+    inputs: Inputs<'a>,
     placement: Placement,
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let Arguments { wishes, workload, out, .. } = arguments;
     let host = &arguments.source.read()?;
+    let card = placement::network_card(host, arguments.wishes.nic.as_deref())?;
     let capacity = arguments.capacity.read(host)?;
-    let capacity = capacity.as_ref();
-    let seconds =
-        capacity.and_then(|it| model::record_seconds(it, workload.record_bytes, |it| it.broker_ns));
-    // Each shard shall be at most half busy.
-    let shards_min = (2.0 * seconds.unwrap_or(0.0) * workload.rate as f64).ceil() as usize;
-    let placement = placement::place(host, wishes, shards_min)?;
-    let document = Planner { host, capacity, wishes, workload, placement }.document();
+    let mut wishes = arguments.wishes.clone();
+    let mut workload = arguments.workload.clone();
+
+    let observed = arguments.cluster.read()?;
+    let mut victims = None;
+    if let Some(observed) = &observed {
+        workload.follow(observed);
+        victims = Victims::find(observed, &arguments.topic)?;
+        wishes.keep_pools_of(observed);
+    }
+    if victims.is_some() && wishes.pools.is_empty() {
+        wishes.pools.push(Pool { name: "fast".into(), shards: 1 });
+    }
+    wishes.check_pools()?;
+
+    let inputs = Inputs {
+        host,
+        card,
+        capacity: capacity.as_ref(),
+        observed: observed.as_ref(),
+        wishes: &wishes,
+        workload: &workload,
+    };
+    let placement = placement::place(host, &wishes, card, inputs.demand())?;
+    let document = Planner { inputs, placement }.document();
+    let layout = save(&document, &arguments.out)?;
+    text::say(&map::terminal(host, Some(&layout)));
+    text::say_wrapped(&format!("\n{}", document.summary.join("\n")));
+
+    let out = text::shell_word(&arguments.out.to_string_lossy());
+    let mut prove = format!("corelog-tune prove default {out}");
+    if let Some((victims, pool)) = victims.as_ref().zip(wishes.pools.first()) {
+        let path = arguments.out.with_extension("load.toml");
+        files::write(&path, &victims.scenario(&inputs, &pool.name))?;
+        prove += &format!(" --scenario {}", text::shell_word(&path.to_string_lossy()));
+        text::say_wrapped(&format!("\n{}", victims.advice(&pool.name)));
+    } else if observed.is_some() {
+        text::say_wrapped(
+            "\nNo pool is proposed: no shard is half busy and has just a few quiet topics. If a \
+             producer suffers all the same, name its topic with --topic.",
+        );
+    }
+    text::say(&format!(
+        "\nWrote {out}, with a reason for every line. Next:\n  {prove}\n  \
+         corelog-tune apply {out}\n  corelogd --layout {out} --data DIRECTORY"
+    ));
+    for pool in &wishes.pools {
+        text::say(&format!("  corelog topic create TOPIC --pool {}", pool.name));
+    }
+    Ok(())
+}
+
+/// Writes the layout, and keeps an earlier one that differs.
+fn save(document: &Document, out: &Path) -> Result<Layout> {
     let layout: Layout =
         toml::from_str(&document.text).map_err(|error| Error::content(out, error))?;
     if out.is_file()
@@ -129,19 +219,16 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         files::write(&out.with_added_extension("old"), &earlier)?;
     }
     files::write(out, &document.text)?;
-    text::say(&map::terminal(host, Some(&layout)));
-    text::say_wrapped(&format!("\n{}", document.summary.join("\n")));
-    let out = text::shell_word(&out.to_string_lossy());
-    text::say(&format!(
-        "\nWrote {out}, with a reason for every line. Next:\n  corelog-tune prove default {out}\n  \
-         corelog-tune apply {out}\n  corelogd --layout {out} --data DIRECTORY"
-    ));
-    Ok(())
+    Ok(layout)
 }
 
 /// Returns the best core for a single shard, and a core for its client. They are equal on a host with one core.
 pub fn shard_and_client(host: &Host) -> Result<[usize; 2]> {
-    let Placement { shards, housekeeping, .. } = placement::place(host, &Wishes::default(), 1)?;
+    // The probe's broker uses only loopback, so any card will do.
+    let card = placement::network_card(host, None).unwrap_or_default();
+    let demand = Demand { shards: 2, reason: String::new() };
+    let Placement { shards, housekeeping, .. } =
+        placement::place(host, &Wishes::default(), card, demand)?;
     let first = shards.cores[0];
     let usable = crate::host::ids(&host.usable_cores());
     let other =
@@ -152,18 +239,31 @@ pub fn shard_and_client(host: &Host) -> Result<[usize; 2]> {
 impl Planner<'_> {
     fn document(&self) -> Document {
         let Placement { shards, housekeeping, .. } = &self.placement;
+        let Inputs { host, card, wishes, .. } = self.inputs;
         let mut document = Document::default();
-        let goal = format!("{:?}", self.wishes.goal).to_lowercase();
-        document.comment(&format!("Layout for {goal} on {}.", self.host.title()));
+        let goal = format!("{:?}", wishes.goal).to_lowercase();
+        document.comment(&format!("Layout for {goal} on {}.", host.title()));
         document.comment("`corelogd --layout` reads the settings above [host], and `corelog-tune apply` reads [host].");
-        for fact in inspect::facts(self.host, None).iter().filter(|it| it.grade == Grade::Blocker) {
+        for fact in inspect::facts(host, None).iter().filter(|it| it.grade == Grade::Blocker) {
             document.warn(&format!(
                 "The broker cannot run here yet. See `inspect` about {}.",
                 fact.headline()
             ));
         }
+        if is_fenced(host) {
+            document.warn(&format!(
+                "An installed layout hides the shards' cores from this command. Run it with \
+                 `systemd-run --scope --slice {BROKER_SLICE}`."
+            ));
+        }
+        if let Some(card) = card.filter(|_| host.cards.len() > 1) {
+            document
+                .note(&format!("The plan follows the card {}. --nic chooses another.", card.name));
+        }
+
         document.text.push('\n');
         document.cores("cores", &shards.cores, &shards.reason);
+        self.write_pools(&mut document);
         document.section("runtime");
         document.cores("housekeeping_cores", &housekeeping.cores, &housekeeping.reason);
         let log = self.write_log(&mut document);

@@ -1,13 +1,15 @@
 //! Divides the cores among interrupts, housekeeping, clients and shards. `tuning/machines/README.md` compares these
 //! rules with published advice.
 
+use std::cmp::Reverse;
+
 use super::{Goal, SHARD_BYTES_MIN, Wishes};
 use crate::error::{Error, Result};
-use crate::host::{Core, CoreKind, Host, distinct, ids};
+use crate::host::{Core, CoreKind, Device, Host, distinct, ids};
 use crate::text::{self, plural};
 
-/// Physical cores whose network traffic one physical core can process.
-const CORES_PER_INTERRUPT_CORE: usize = 16;
+/// Shards whose network traffic one physical core can process.
+const SHARDS_PER_INTERRUPT_CORE: usize = 16;
 /// Up to this many cores, a core without a shard costs more throughput than interrupts do.
 const SMALL_HOST_CORES: usize = 4;
 
@@ -15,16 +17,35 @@ const SMALL_HOST_CORES: usize = 4;
 type Physical<'a> = Vec<&'a Core>;
 
 pub struct Placement {
-    /// Never empty.
+    /// At least one *ordinary* shard, and then the shards of the pools.
     pub shards: Role,
+    pooled_count: usize,
     pub interrupts: Role,
     pub housekeeping: Role,
     pub clients: Role,
+    /// Other programs, and the kernel's workers.
+    pub others: Role,
 }
 
 pub struct Role {
     pub cores: Vec<usize>,
     pub reason: String,
+}
+
+/// The number of ordinary shards that a plan aims for.
+pub struct Demand {
+    pub shards: usize,
+    pub reason: String,
+}
+
+impl Placement {
+    pub fn ordinary_cores(&self) -> &[usize] {
+        &self.shards.cores[..self.shards.cores.len() - self.pooled_count]
+    }
+
+    pub fn pooled_cores(&self) -> &[usize] {
+        &self.shards.cores[self.ordinary_cores().len()..]
+    }
 }
 
 impl Role {
@@ -33,34 +54,78 @@ impl Role {
     }
 }
 
-/// `shards_min`: the shards that the wanted rate needs, as far as that is known.
-pub fn place(host: &Host, wishes: &Wishes, shards_min: usize) -> Result<Placement> {
-    let usable = usable(host, wishes)?;
-    let mut free = Core::grouped(&usable, |core| core.physical);
-    let physical = free.len();
-    let is_small = wishes.goal == Goal::Throughput && usable.len() <= SMALL_HOST_CORES;
-    // Cores that must remain for shards.
-    let kept = wishes.shards.map_or(if is_small { usable.len() } else { 1 }, usize::from);
-    if kept > usable.len() {
-        let list = text::cores(&ids(&usable));
+/// Returns the card that carries the broker's traffic: the named one, or else the fastest.
+pub fn network_card<'a>(host: &'a Host, name: Option<&str>) -> Result<Option<&'a Device>> {
+    let names: Vec<&str> = host.cards.iter().map(|card| card.name.as_str()).collect();
+    let names = names.join(", ");
+    if let Some(name) = name {
+        let card = host.cards.iter().find(|card| card.name == name);
+        return card.map(Some).ok_or_else(|| {
+            Error::Plan(format!(
+                "{name} is not among the network cards that are up ({names}). For a bond or a \
+                 VLAN, name a card below it"
+            ))
+        });
+    }
+
+    // A card without a link reports no speed. Virtual cards never report one.
+    let has_speed = |card: &Device| host.megabits(card).is_some();
+    let mut cards: Vec<&Device> = host.cards.iter().collect();
+    if host.cards.iter().any(has_speed) {
+        cards.retain(|card| has_speed(card));
+    }
+    if distinct(cards.iter().filter_map(|card| card.node)).len() > 1 {
         return Err(Error::Plan(format!(
-            "{} would need more than the usable cores ({list})",
-            plural(kept, "shard")
+            "the network cards ({names}) are on different NUMA nodes. Name the broker's card with --nic"
+        )));
+    }
+    Ok(cards.into_iter().min_by_key(|card| Reverse(host.megabits(card))))
+}
+
+pub fn place(
+    host: &Host,
+    wishes: &Wishes,
+    card: Option<&Device>,
+    demand: Demand,
+) -> Result<Placement> {
+    let usable = usable(host, wishes)?;
+    let pooled_count = wishes.pooled_count();
+    let required = wishes.shards.map_or(1, usize::from) + pooled_count;
+    if required > usable.len() {
+        let pools = if pooled_count > 0 { ", in and outside of the pools," } else { "" };
+        return Err(Error::Plan(format!(
+            "{}{pools} would need more than the usable cores ({})",
+            plural(required, "shard"),
+            text::cores(&ids(&usable))
         )));
     }
 
-    let card = host.cards.iter().find(|card| card.node.is_some());
+    let demand = demand.bounded(host, wishes);
+    let wanted = demand.shards.saturating_add(pooled_count).min(usable.len());
+    let is_small = wishes.goal == Goal::Throughput && usable.len() <= SMALL_HOST_CORES;
+    let mut free = Core::grouped(&usable, |core| core.physical);
+    let physical = free.len();
+
+    // Cores that must remain for shards. A pool's shard also leaves its siblings idle.
+    let idle_siblings = pooled_count * (usable.len().div_ceil(physical) - 1);
+    let kept = idle_siblings + if is_small { wanted } else { required };
+
+    // Every record passes the card more often than the disk, so the card's node comes first.
+    let home = card.into_iter().chain(host.disks()).find(|device| device.node.is_some());
+    let home = home.filter(|_| is_numa(host));
     let fixed = fixed_disk_cores(host);
     let is_fixed = |cores: &Physical<'_>| cores.iter().any(|core| fixed.contains(&core.id));
-    // The cores that are least valuable to a shard come first.
-    free.sort_by_key(|cores| {
-        let is_far = card.is_some_and(|card| card.node != Some(cores[0].node));
-        (cores[0].is_isolated, cores[0].kind == CoreKind::Performance, !is_fixed(cores), is_far)
-    });
-    let service = take(&mut free, physical.div_ceil(CORES_PER_INTERRUPT_CORE), kept);
+
+    // The cores that are least valuable to a shard come first. Only the interrupts must be near the card.
+    let value = |core: &Core| (core.is_isolated, core.kind == CoreKind::Performance);
+    free.sort_by_key(|cores| (value(cores[0]), !is_fixed(cores), is_far(cores[0], home)));
+    let service_count = wanted.min(physical).div_ceil(SHARDS_PER_INTERRUPT_CORE);
+    let service = take(&mut free, service_count, kept);
+    free.sort_by_key(|cores| (value(cores[0]), !is_far(cores[0], home)));
+
     let mut interrupts = Role::new(
         &service,
-        "Packets shall interrupt no shard. One physical core can do that work for about 16.",
+        "Packets shall interrupt no shard. One physical core can do that work for about 16 shards.",
     );
     if host.container().is_some() {
         interrupts = Role::new(&[], "A container cannot move interrupts.");
@@ -76,7 +141,7 @@ pub fn place(host: &Host, wishes: &Wishes, shards_min: usize) -> Result<Placemen
             &format!(" The cores of node {} are nearest to {}.", service[0][0].node, card.name);
     }
 
-    let own = take(&mut free, usize::from(physical > CORES_PER_INTERRUPT_CORE), kept);
+    let own = take(&mut free, usize::from(service_count > 1), kept);
     let housekeeping = match (&own[..], &service[..]) {
         ([], []) => Role::new(
             &[],
@@ -88,14 +153,14 @@ pub fn place(host: &Host, wishes: &Wishes, shards_min: usize) -> Result<Placemen
         ),
         _ => Role::new(
             &own,
-            "Deleting a segment takes milliseconds. A host of this size can spare a core for that.",
+            "Deleting a segment takes milliseconds. So many shards get a core for that.",
         ),
     };
     let own = take(&mut free, if wishes.local_clients { physical / 4 } else { 0 }, kept);
     let clients = match (wishes.local_clients, &own[..]) {
         (false, _) => Role::new(
             &[],
-            "Clients run on other hosts. The load of `prove` uses the cores without a shard, or else all.",
+            "Clients run on other hosts. The load of `prove` prefers the cores without a shard.",
         ),
         (true, []) => Role::new(
             &service,
@@ -106,12 +171,52 @@ pub fn place(host: &Host, wishes: &Wishes, shards_min: usize) -> Result<Placemen
             "A quarter of the physical cores is for local clients. Start them with `taskset -c`.",
         ),
     };
-    Ok(Placement {
-        shards: shards(host, wishes, free, shards_min),
-        interrupts,
-        housekeeping,
-        clients,
-    })
+
+    let shards = shards(free, home, demand, pooled_count);
+    let others = others(host, &shards.cores);
+    Ok(Placement { shards, pooled_count, interrupts, housekeeping, clients, others })
+}
+
+impl Demand {
+    /// Applies `--shards`, or else the limits of the host other than its cores.
+    fn bounded(mut self, host: &Host, wishes: &Wishes) -> Self {
+        if let Some(count) = wishes.shards {
+            return Self { shards: count.into(), reason: "--shards sets their number.".into() };
+        }
+
+        let mut limit = |all_shards: usize, reason: String| {
+            let shards = all_shards.saturating_sub(wishes.pooled_count()).max(1);
+            if shards < self.shards {
+                self = Self { shards, reason };
+            }
+        };
+        if let Some(quota) = host.cgroup.quota_cores {
+            // For latency a part of the quota stays free for the other threads.
+            let count = if wishes.goal == Goal::Latency { quota.ceil() - 1.0 } else { quota };
+            limit(
+                count as usize,
+                format!(
+                    "More shards could use up the quota of {quota:.2} cores, which stops all of them."
+                ),
+            );
+        }
+        let disks = host.disks();
+        if !disks.is_empty() && disks.iter().all(|disk| host.is_spinning(disk)) {
+            limit(
+                disks.len(),
+                "One shard saturates a spinning disk, and more would make it seek \
+                between their logs."
+                    .into(),
+            );
+        }
+        if let Some(memory) = host.memory_bytes() {
+            limit(
+                (memory / 2 / SHARD_BYTES_MIN) as usize,
+                format!("{} of memory are too little for more.", text::bytes(memory)),
+            );
+        }
+        self
+    }
 }
 
 fn usable<'a>(host: &'a Host, wishes: &Wishes) -> Result<Vec<&'a Core>> {
@@ -153,92 +258,78 @@ fn take<'a>(free: &mut Vec<Physical<'a>>, count: usize, kept: usize) -> Vec<Phys
     free.drain(..count).collect()
 }
 
-fn shards(host: &Host, wishes: &Wishes, mut free: Vec<Physical<'_>>, shards_min: usize) -> Role {
-    let needed = wishes.shards.map_or(shards_min, usize::from).max(1);
-    let home = host.devices().into_iter().find_map(|device| Some((device.node?, &device.name)));
-    let is_home = |core: &Core| home.is_some_and(|(node, _)| node == core.node);
-    free.sort_by_key(|it| {
-        (
-            it[0].kind == CoreKind::Efficiency,
-            !is_home(it[0]),
-            it[0].node,
-            it[0].cache_group(),
-            it[0].id,
-        )
-    });
-    let firsts: Vec<&Core> = free.iter().map(|siblings| siblings[0]).collect();
-    let mut cores = firsts.clone();
-    cores.extend(free.iter().flat_map(|siblings| &siblings[1..]));
+fn is_far(core: &Core, home: Option<&Device>) -> bool {
+    home.is_some_and(|device| device.node != Some(core.node))
+}
 
-    let mut reasons = Vec::new();
-    // A preference applies only if it leaves enough cores.
-    let mut prefer = |keeps: &dyn Fn(&Core) -> bool, reason: &str| {
-        if (needed..cores.len()).contains(&cores.iter().filter(|core| keeps(core)).count()) {
-            cores.retain(|core| keeps(core));
-            reasons.push(reason.to_owned());
-        }
-    };
-    prefer(&|core| core.is_isolated, "Shards use only the isolated cores.");
-    if wishes.goal == Goal::Latency {
-        prefer(
-            &|core| core.kind == CoreKind::Performance,
-            "Efficiency cores get no shard, since the slowest shard sets the tail latency.",
-        );
-        prefer(
-            &|core| firsts.iter().any(|it| it.id == core.id),
-            "SMT siblings stay idle, so that no shard shares its physical core.",
-        );
-        if let Some((node, name)) = home {
-            prefer(&is_home, &format!("Shards stay on node {node}, which has {name}."));
-        }
+/// Chooses the best of the free cores. There are more of them than `pooled_count`.
+fn shards(
+    mut free: Vec<Physical<'_>>,
+    home: Option<&Device>,
+    demand: Demand,
+    pooled_count: usize,
+) -> Role {
+    let drawbacks =
+        |core: &Core| (!core.is_isolated, core.kind == CoreKind::Efficiency, is_far(core, home));
+    if free.len() <= pooled_count {
+        // The host has too few physical cores, so a pool gets only a sibling.
+        free = free.into_iter().flatten().map(|core| vec![core]).collect();
     }
+    free.sort_by_key(|siblings| {
+        let core = siblings[0];
+        (drawbacks(core), core.node, core.cache_group(), core.id)
+    });
+    free.truncate(demand.shards.saturating_add(pooled_count));
 
-    let mut limit = |count: usize, reason: String| {
-        if count.max(1) < cores.len() {
-            cores.truncate(count.max(1));
-            reasons.push(reason);
-        }
-    };
-    if let Some(count) = wishes.shards {
-        limit(count.into(), "--shards sets their number.".into());
-    } else {
-        if let Some(quota) = host.cgroup.quota_cores {
-            // For latency a part of the quota stays free for the other threads.
-            let count = if wishes.goal == Goal::Latency { quota.ceil() - 1.0 } else { quota };
-            limit(
-                count as usize,
-                format!(
-                    "More shards could use up the quota of {quota:.2} cores, which stops all of them."
-                ),
-            );
-        }
-        let disks = host.disks();
-        if !disks.is_empty() && disks.iter().all(|disk| host.is_spinning(disk)) {
-            limit(
-                disks.len(),
-                "One shard saturates a spinning disk, and more would make it seek \
-                between their logs."
-                    .into(),
-            );
-        }
-        if let Some(memory) = host.memory_bytes() {
-            limit(
-                (memory / 2 / SHARD_BYTES_MIN) as usize,
-                format!("{} of memory are too little for more.", text::bytes(memory)),
-            );
-        }
+    // The pools get whole physical cores: the last ones of the best kind.
+    let best_count = free.partition_point(|cores| drawbacks(cores[0]) == drawbacks(free[0][0]));
+    let end = best_count.max(pooled_count);
+    let pooled: Vec<&Core> = free.drain(end - pooled_count..end).map(|cores| cores[0]).collect();
+
+    let mut cores: Vec<&Core> = free.iter().map(|siblings| siblings[0]).collect();
+    cores.extend(free.iter().flat_map(|siblings| &siblings[1..]));
+    cores.truncate(demand.shards);
+
+    let mut reason = plural(cores.len(), "shard");
+    if pooled_count > 0 {
+        reason += &format!(", and {pooled_count} more in pools");
+    }
+    reason += &format!(". {}", demand.reason);
+    if cores.len() < demand.shards {
+        reason += " No further core is free.";
+    }
+    cores.extend(pooled);
+
+    if let Some(device) = home
+        && !cores.iter().any(|core| is_far(core, home))
+    {
+        reason += &format!(" Shards stay on node {}, which has {}.", cores[0].node, device.name);
     }
     if distinct(cores.iter().map(|core| core.physical)).len() < cores.len() {
-        reasons.push("SMT siblings run shards too, which adds throughput and some latency.".into());
+        reason += " SMT siblings run shards too, and delay each other.";
+    }
+    if cores.iter().any(|core| core.kind == CoreKind::Efficiency) {
+        reason += " Efficiency cores run shards too, and set the tail latency.";
     }
     if cores.iter().any(|core| core.is_isolated) {
-        reasons.push(
-            "Isolated cores need `taskset`, or the CPUAffinity from `apply --persist`.".into(),
-        );
+        reason += " Isolated cores need `taskset`, or the CPUAffinity from `apply --persist`.";
     }
-    if reasons.is_empty() {
-        reasons.push("Each core that has no other role runs one.".into());
+    Role { cores: ids(&cores), reason }
+}
+
+fn others(host: &Host, shard_cores: &[usize]) -> Role {
+    if host.container().is_some() {
+        return Role::new(&[], "A container cannot move other programs.");
     }
-    reasons.insert(0, format!("{}.", plural(cores.len(), "shard")));
-    Role { cores: ids(&cores), reason: reasons.join(" ") }
+
+    let shards = shard_cores.iter().filter_map(|id| host.topology.core(*id));
+    let taken = distinct(shards.map(|core| core.physical));
+    let cores =
+        host.topology.ids_where(|core| !core.is_isolated && !taken.contains(&core.physical));
+    let reason = if cores.is_empty() {
+        "No core can be spared, so other programs run beside the shards."
+    } else {
+        "Other programs and the kernel's workers stay here, since a pinned shard cannot evade them."
+    };
+    Role { cores, reason: reason.into() }
 }

@@ -11,7 +11,7 @@ use crate::text::{bandwidth, bytes, count};
 /// Least ratio between two measurements that decides a setting. Smaller ones are noise.
 const GAIN_MIN: f64 = 1.1;
 
-/// The settings on which the predictions depend.
+/// The settings on which the sizing depends.
 #[derive(Clone, Copy)]
 pub struct LogSettings {
     pub lanes_per_shard: u64,
@@ -21,8 +21,8 @@ pub struct LogSettings {
 impl Planner<'_> {
     pub fn write_log(&self, document: &mut Document) -> LogSettings {
         document.section("log");
-        let for_disks = (self.host.volumes.len() as u64).div_ceil(self.shards());
-        let (lanes_per_shard, reason) = match self.wishes.goal {
+        let for_disks = (self.inputs.host.volumes.len() as u64).div_ceil(self.shards());
+        let (lanes_per_shard, reason) = match self.inputs.wishes.goal {
             Goal::Latency if for_disks <= 1 => {
                 (1, "With one lane, one flush covers all records of a shard.")
             }
@@ -39,7 +39,7 @@ impl Planner<'_> {
         let (flush, reason) = self.flush();
         document.set("flush", format!("{flush:?}").to_lowercase(), &reason);
 
-        let rate = |depth| self.capacity?.disk.durable_bandwidth(flush, depth);
+        let rate = |depth| self.inputs.capacity?.disk.durable_bandwidth(flush, depth);
         let (depth, reason) = match rate(1).zip(rate(DEPTH_MAX)) {
             None => (DEPTH_MAX, "The default, since the disk was not measured.".into()),
             Some((one, four)) => {
@@ -64,18 +64,18 @@ impl Planner<'_> {
 
     fn flush(&self) -> (FlushMethod, String) {
         let has = |disk: &Device, file, value| {
-            self.host.tree.text(&disk.file(file)).as_deref() == Some(value)
+            self.inputs.host.tree.text(&disk.file(file)).as_deref() == Some(value)
         };
         let is_direct = |disk: &&Device| {
             has(disk, "queue/fua", "1") || has(disk, "queue/write_cache", "write through")
         };
-        let disks = self.host.disks();
+        let disks = self.inputs.host.disks();
         if disks.is_empty() || !disks.iter().all(is_direct) {
             let reason = "The disk reports no FUA. O_DSYNC would flush in a kernel thread, which \
                 waits while its core is busy.";
             return (FlushMethod::Fdatasync, reason.into());
         }
-        let latency = |method| self.capacity?.disk.small_commit(method);
+        let latency = |method| self.inputs.capacity?.disk.small_commit(method);
         let Some((dsync, fdatasync)) =
             latency(FlushMethod::Dsync).zip(latency(FlushMethod::Fdatasync))
         else {
@@ -85,8 +85,10 @@ impl Planner<'_> {
             );
         };
         let rate = |method| {
-            self.capacity.and_then(|it| it.disk.durable_bandwidth(method, DEPTH_MAX)).unwrap_or(0)
-                as f64
+            self.inputs
+                .capacity
+                .and_then(|it| it.disk.durable_bandwidth(method, DEPTH_MAX))
+                .unwrap_or(0) as f64
         };
         let wins = dsync.p50_ns as f64 * GAIN_MIN <= fdatasync.p50_ns as f64
             && dsync.p99_ns <= fdatasync.p99_ns
@@ -110,7 +112,8 @@ impl Planner<'_> {
     }
 
     pub fn write_host(&self, document: &mut Document, io_bytes: u64) {
-        let Self { host, placement, .. } = self;
+        let host = self.inputs.host;
+        let placement = &self.placement;
         document.section("host");
         let data: Vec<_> = host.volumes.iter().map(|volume| volume.path.clone()).collect();
         document.set(
@@ -125,6 +128,7 @@ impl Planner<'_> {
             &placement.interrupts.reason,
         );
         document.cores("client_cores", &placement.clients.cores, &placement.clients.reason);
+        document.cores("other_cores", &placement.others.cores, &placement.others.reason);
         let connections = self.connections_max();
         // The kernel's default for `fs.nr_open` bounds the limit.
         let files = (self.shards() * (4 * connections).div_ceil(3)).clamp(OPEN_FILES_MIN, 1 << 20);
@@ -159,7 +163,7 @@ impl Planner<'_> {
                 "A shard often waits for the disk, so other governors lower its frequency.",
             );
         }
-        let is_latency = self.wishes.goal == Goal::Latency;
+        let is_latency = self.inputs.wishes.goal == Goal::Latency;
         let deepest =
             cores.iter().flat_map(|core| &core.idle_states).map(|state| state.exit_us).max();
         if let Some(us) = deepest.filter(|us| is_latency && *us > IDLE_EXIT_US_MAX) {
@@ -189,12 +193,12 @@ impl Planner<'_> {
 
     fn write_sysctls(&self, document: &mut Document) {
         document.section("host.sysctl");
-        let current = |name| self.host.tree.number::<u32>(&sysctl_path(name));
-        let is_numa = self.host.topology.count(|core| core.node) > 1;
+        let current = |name| self.inputs.host.tree.number::<u32>(&sysctl_path(name));
+        let is_numa = self.inputs.host.topology.count(|core| core.node) > 1;
         let backlog = current("net.core.somaxconn").unwrap_or(0).max(4096);
         for (applies, name, value, reason) in [
             (
-                self.host.meminfo("SwapTotal") > Some(0),
+                self.inputs.host.meminfo("SwapTotal") > Some(0),
                 "vm.swappiness",
                 1,
                 "The host has swap, and one swapped page stops a whole shard.",

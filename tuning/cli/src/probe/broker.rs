@@ -11,9 +11,9 @@ const RECORD_BYTES: [u64; 3] = [100, 4 << 10, 64 << 10];
 /// falls steeply above the first one, as the cores stop sleeping deeply.
 const RATES: [u64; 4] = [500, 1250, 4000, 16_000];
 const ROUNDS: usize = 3;
-pub const STEPS: u64 = 1 + (ROUNDS * (RATES.len() + 2 * RECORD_BYTES.len())) as u64;
+pub const STEPS: u64 = 1 + (ROUNDS * (RATES.len() + RECORD_BYTES.len())) as u64;
 
-/// Runs one shard on the first core and the load on the second. Then a shard on each, beside the load.
+/// Runs one shard on the first core and the load on the second.
 pub fn measure(bench: &Bench, [shard, client]: [usize; 2], schedule: &Schedule) -> Result<Broker> {
     let layout = bench.path("layout.toml");
     let text =
@@ -22,20 +22,10 @@ pub fn measure(bench: &Bench, [shard, client]: [usize; 2], schedule: &Schedule) 
     let light =
         |rate| Load { pace: Pace::Durable(rate), record_bytes: LIGHT_RECORD_BYTES, partitions: 1 };
     let mut loads = Vec::from(RATES.map(light));
-    loads.extend(RECORD_BYTES.map(|bytes| Load::saturating(bytes, 1)));
+    loads.extend(RECORD_BYTES.map(Load::saturating));
     // The kernel reports processor time in steps of 10 ms.
     let seconds = schedule.step("a real broker", 1.0).as_secs_f64().max(0.3);
     let trials = bench.trials(&layout, &loads, ROUNDS, seconds, || schedule.progress.inc(1))?;
-    let both = format!("[{shard}, {client}]");
-    files::write(
-        &layout,
-        &format!("cores = {both}\nlog.lanes_per_shard = 1\nhost.client_cores = {both}"),
-    )?;
-    let loads = RECORD_BYTES.map(|bytes| Load::saturating(bytes, 2));
-    let shared = match shard == client {
-        true => Vec::new(),
-        false => bench.trials(&layout, &loads, ROUNDS, seconds, || schedule.progress.inc(1))?,
-    };
     let cost = |(bytes, trials): (u64, &Vec<Trial>)| RecordCost {
         bytes,
         records_per_second: median(trials, |it| it.per_second),
@@ -49,6 +39,5 @@ pub fn measure(bench: &Bench, [shard, client]: [usize; 2], schedule: &Schedule) 
     Ok(Broker {
         acks: RATES.into_iter().zip(&trials).map(ack).collect(),
         records: RECORD_BYTES.into_iter().zip(&trials[RATES.len()..]).map(cost).collect(),
-        records_on_shared_cores: RECORD_BYTES.into_iter().zip(&shared).map(cost).collect(),
     })
 }

@@ -75,7 +75,7 @@ pub fn measure(
         idle_commits,
     };
     for (state, bytes, depth, method) in commit_shapes() {
-        // The predicted throughput rests on this shape, so it gets more time.
+        // The estimate of the disk rests on this shape, so it gets more time.
         let seconds = if (state, bytes, depth) == (Reserved, COMMIT_BYTES_MAX, DEPTH_MAX) {
             3.0
         } else {

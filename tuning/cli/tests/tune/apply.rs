@@ -29,9 +29,9 @@ fn values(folder: &Folder) -> BTreeMap<String, String> {
 
 #[test]
 fn apply_changes_exactly_the_values_of_its_dry_run_and_revert_restores_them() {
-    // numa-nvme: 4 interrupts, 8 x 2 C-states, huge pages, 3 sysctls.
-    // laptop: 1 interrupt, 7 governors, 7 C-states, the scheduler, 2 sysctls.
-    for (machine, count) in [("numa-nvme", 24), ("laptop", 18)] {
+    // numa-nvme: 4 interrupts, 2 x 2 C-states, the workers' mask, huge pages, 3 sysctls.
+    // laptop: 1 interrupt, 2 governors, 2 C-states, the scheduler, 2 sysctls.
+    for (machine, count) in [("numa-nvme", 13), ("laptop", 8)] {
         let folder = Folder::unpacked(machine);
         let before = values(&folder);
         let dry_run = folder.run("apply latency.toml --root root");
@@ -123,6 +123,7 @@ fn layout_cannot_reach_other_settings() {
         ("host.sysctl.'kernel.modules_disabled' = 1", "choose from"),
         ("host.scheduler = 'none\", RUN+=\"x'", "single word"),
         ("host.governer = 'performance'", "unknown field `governer`"),
+        ("cores = [0]\nhost.other_cores = [0, 1]", "core 0 has a shard"),
         ("host.interrupt_cores = [2]", "core 2 is not online"),
     ] {
         folder.write("layout.toml", layout);
@@ -131,14 +132,27 @@ fn layout_cannot_reach_other_settings() {
 }
 
 #[test]
-fn persist_prints_the_command_of_the_packaged_service_with_the_layout() {
-    let unit = include_str!("../../../../broker/deploy/corelogd.service");
-    let command = unit.lines().find(|line| line.starts_with("ExecStart=")).unwrap();
-    let packaged = command.replace("/usr/local/", "/usr/");
+fn other_programs_and_kernel_workers_are_kept_off_the_shards() {
+    let folder = Folder::unpacked("numa-nvme");
+    folder.run("plan --host root --pool fast=1");
+    folder.run("apply --root root --yes");
+    assert_eq!(folder.read("root/sys/devices/virtual/workqueue/cpumask"), "fff9\n");
 
-    let printed = Folder::unpacked("laptop").run("apply latency.toml --root root --persist etc");
-    let expected = format!("ExecStart=\n  {packaged} --layout /etc/corelog/layout.toml\n");
-    assert_contains(&printed, &expected);
+    let printed = folder.run("apply --root root --persist root/etc");
+    assert_contains(&printed, "isolcpus=domain,managed_irq,1-2 ");
+    let drop_in = |name: &str| folder.read(&format!("root/etc/systemd/system/{name}.conf"));
+    for unit in ["init.scope", "system.slice", "user.slice", "machine.slice"] {
+        assert_contains(&drop_in(&format!("{unit}.d/corelog")), "AllowedCPUs=0,3-15\n");
+    }
+    assert_contains(&drop_in("corelogd.service.d/layout"), "Slice=corelog.slice\n");
+
+    // A shell is now behind the fence too.
+    folder.write("root/proc/self/status", "Cpus_allowed_list: 0,3-15");
+    assert_contains(&folder.run("plan --host root --shards 1"), "WARNING: An installed layout");
+
+    folder.write("layout.toml", "");
+    folder.run("apply --root root --persist root/etc");
+    assert_eq!(drop_in("system.slice.d/corelog"), "[Slice]\n");
 }
 
 #[test]
@@ -148,10 +162,13 @@ fn persist_writes_files_for_systemd_sysctl_and_udev() {
     assert_eq!(folder.read(SWAPPINESS), "60\n");
     for (file, part) in [
         ("systemd/system/corelog-tune.service", "apply --yes /etc/corelog/layout.toml"),
+        ("systemd/system/corelogd.service.d/layout.conf", "CPUAffinity=0,12\nLimitNOFILE=100000"),
         (
             "systemd/system/corelogd.service.d/layout.conf",
-            "CPUAffinity=0,2,4,6,8,10,12\nLimitNOFILE=100000",
+            "Environment=CORELOG_LAYOUT=/etc/corelog/layout.toml\n",
         ),
+        // Core 1 is the sibling of the shard's core.
+        ("systemd/system/system.slice.d/corelog.conf", "AllowedCPUs=2-19\n"),
         ("sysctl.d/90-corelog.conf", "vm.swappiness = 1"),
         (
             "udev/rules.d/90-corelog.rules",

@@ -4,6 +4,7 @@ mod apply;
 mod inspect;
 mod map;
 mod plan;
+mod pools;
 mod probe;
 mod prove;
 

@@ -5,10 +5,9 @@ fn terminal_map_shows_every_shard_in_straight_frames_at_two_widths() {
     for (machine, physical, shards) in [("laptop", 14, 6), ("arm-server", 128, 32)] {
         for width in [40, 120] {
             let folder = Folder::of(machine);
-            let output = folder
-                .command("map latency.toml --host host.toml")
-                .env("COLUMNS", width.to_string())
-                .output();
+            folder.run(&format!("plan --host host.toml --shards {shards}"));
+            let output =
+                folder.command("map --host host.toml").env("COLUMNS", width.to_string()).output();
             let map = String::from_utf8(output.unwrap().stdout).unwrap();
             assert!(map.lines().all(|line| line.chars().count() <= width), "{map}");
             let frame: Vec<_> =
@@ -37,7 +36,7 @@ fn page_is_complete_self_contained_and_escaped() {
     folder.run("map latency.toml --host host.toml --html page.html");
     let page = folder.read("page.html");
     assert_eq!(page.matches("class=\"core ").count(), 16);
-    assert_eq!(page.matches("class=\"core shard").count(), 7);
+    assert_eq!(page.matches("class=\"core shard").count(), 1);
     assert_eq!(page.matches("<div").count(), page.matches("</div>").count());
     for part in [
         "&quot;&gt;&lt;script&gt;",

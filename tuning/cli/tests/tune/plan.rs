@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 
 use crate::{Folder, MACHINES, assert_contains, machine_folder};
 
-fn plan(folder: &Folder, options: &str) -> Value {
+pub fn plan(folder: &Folder, options: &str) -> Value {
     folder.run(&format!("plan --host host.toml {options}"));
     folder.toml("layout.toml")
 }
@@ -31,37 +31,70 @@ fn layouts_equal_the_reviewed_ones_and_give_a_reason_for_every_key() {
     }
 }
 
-#[test]
-fn throughput_is_that_of_the_tightest_resource() {
-    let folder = Folder::of("numa-nvme");
-    let check = |options, key: &str, expected: u64| {
-        let predicted = plan(&folder, options)["sizing"][key].as_u64().unwrap();
-        assert!(predicted.abs_diff(expected) <= 1, "{options}: {predicted}");
-    };
-    // The link carries 1 Gbit/s, and a record takes 1,010 bytes.
-    check("", "records_per_second_max", 125_000_000 / 1010);
-    // A record costs the broker 2 µs and the clients 4 µs. The disk commits 2,020 MB/s.
-    let local = "local_records_per_second_max";
-    check("--shards 1", local, 500_000);
-    check("--shards 2", local, 1_000_000);
-    check("--shards 6", local, 2_000_000);
-    check("--shards 6 --local-clients", local, 1_000_000);
-    // A probed broker that was half idle at its highest rate has found the limit of the disk.
-    folder.edit("capacity.toml", "records_per_second = 140000", "records_per_second = 70000");
-    check("--shards 6", local, 70_000 * 1910 / 1010);
+fn shard_count(folder: &Folder, options: &str) -> usize {
+    plan(folder, options)["cores"].as_array().unwrap().len()
 }
 
 #[test]
-fn latency_grows_by_half_a_commit_when_the_lane_is_always_busy() {
+fn plan_takes_the_fewest_shards_that_stay_half_idle() {
+    // A record costs this broker 2 µs, and a batch 20 µs.
     let folder = Folder::of("numa-nvme");
-    let latency = |rate| {
-        plan(&folder, &format!("--shards 1 --record-bytes 100 --rate {rate}"))["sizing"]["durable_p50_us"].clone()
+    assert_eq!(shard_count(&folder, "--rate 100"), 1);
+    assert_eq!(shard_count(&folder, "--rate 200000 --batch-records 1"), 9);
+    assert_eq!(shard_count(&folder, "--rate 200000"), 2);
+    assert_contains(&folder.read("layout.toml"), "# The load needs about 40 % of the cores");
+
+    let large = Folder::of("arm-server");
+    assert_eq!(shard_count(&large, "--rate 1000"), 1);
+    assert_eq!(shard_count(&large, "--rate 1000 --goal throughput"), 1);
+}
+
+#[test]
+fn load_beyond_half_of_the_cores_or_the_disk_gets_a_warning() {
+    let folder = Folder::of("numa-nvme");
+    let check = |part: &str| {
+        plan(&folder, "--shards 1 --rate 200000");
+        assert_contains(&folder.read("layout.toml"), part);
     };
-    // 100 µs outside the disk, and 60 µs for a commit with O_DSYNC.
-    assert_eq!(latency(1), 160);
-    assert_eq!(latency(200_000), 190);
-    assert_eq!(latency(1_000_000), Value::Null);
-    assert_contains(&folder.read("layout.toml"), "WARNING: The rate needs 88 % of the network");
+    check("WARNING: The load needs about 80 % of the cores");
+    // The disk commits 2,020 MB/s.
+    check("# The load needs about 10 % of the disk");
+    // A probed broker that was half idle at its highest rate has found the limit of the disk.
+    folder.edit("capacity.toml", "records_per_second = 140000", "records_per_second = 70000");
+    check("WARNING: The load needs about 151 % of the disk");
+}
+
+#[test]
+fn cards_on_two_nodes_need_a_choice_that_cores_and_sizing_follow() {
+    let folder = Folder::of("numa-nvme");
+    folder.edit("host.toml", "ib0/speed\" = \"", "ib0/speed\" = \"100000");
+    folder.fails("plan --host host.toml", "--nic");
+    folder.fails("plan --host host.toml --nic eth1", "(eth0, ib0)");
+
+    for (card, interrupts, shard, percent) in [("eth0", 0, 1, 81), ("ib0", 8, 9, 1)] {
+        let layout = plan(&folder, &format!("--nic {card} --rate 100000"));
+        assert_eq!(layout["host"]["interrupt_cores"], json!([interrupts]));
+        assert_eq!(layout["cores"], json!([shard]));
+        assert_contains(&folder.read("layout.toml"), &format!("about {percent} % of the network"));
+    }
+}
+
+#[test]
+fn service_cores_follow_the_shards_and_leave_them_the_node_of_the_card() {
+    let folder = Folder::of("arm-server");
+    assert_eq!(plan(&folder, "--shards 4")["host"]["interrupt_cores"], json!([0]));
+
+    let layout = plan(&folder, "--shards 30 --local-clients");
+    assert_eq!(layout["host"]["interrupt_cores"], json!([0, 1]));
+    assert_eq!(layout["cores"], json!(Vec::from_iter(2..32)));
+}
+
+#[test]
+fn isolated_cores_come_first_and_do_not_limit_the_throughput() {
+    let folder = Folder::of("amd-epyc");
+    folder.edit("host.toml", "isolated\" = \"8-31", "isolated\" = \"30-31");
+    assert_eq!(plan(&folder, "")["cores"], json!([30]));
+    assert_eq!(shard_count(&folder, "--goal throughput"), 29);
 }
 
 #[test]
@@ -76,14 +109,12 @@ fn faster_dsync_is_chosen_only_with_fua() {
 #[test]
 fn wishes_are_followed_or_refused() {
     let folder = Folder::of("numa-nvme");
-    let layout = plan(&folder, "--cores 8-11 --local-clients --retention-days 30");
+    let layout = plan(&folder, "--cores 8-11 --shards 2 --local-clients --retention-days 30");
     assert_eq!(
         [&layout["cores"], &layout["host"]["client_cores"]],
         [&json!([10, 11]), &json!([9])]
     );
     assert_contains(&folder.read("layout.toml"), "WARNING: A retention of 30 days");
-    // This rate needs eight shards, one more than the first node has.
-    assert_eq!(plan(&folder, "--rate 1900000")["cores"].as_array().unwrap().len(), 15);
     folder.fails("plan --host host.toml --shards 17", "usable cores (0-15)");
     folder.fails("plan --host host.toml --cores 15-16", "core 16");
 }
@@ -114,21 +145,17 @@ fn bucket_takes_the_retention_off_the_disk() {
 #[test]
 fn rate_beyond_the_network_card_gets_a_warning_also_without_a_probe() {
     let folder = Folder::of("numa-nvme");
-    assert_eq!(
-        plan(&folder, "")["sizing"]["produced_records_per_second_max"],
-        125_000_000 / 1010 / 3
-    );
     std::fs::remove_file(folder.path("capacity.toml")).unwrap();
     for (options, warning) in [
-        ("--rate 500000 --goal throughput", Some("404 %")),
-        ("--rate 500000 --local-clients", Some("269 %")),
-        ("--rate 500000 --local-clients --replicas 1", None),
+        ("--shards 6 --rate 500000 --goal throughput", Some("404 %")),
+        ("--shards 6 --rate 500000 --local-clients", Some("269 %")),
+        ("--shards 6 --rate 500000 --local-clients --replicas 1", None),
         ("--rate 50000", None),
     ] {
         plan(&folder, options);
         let layout = folder.read("layout.toml");
         let share = layout
-            .split("WARNING: The rate needs ")
+            .split("WARNING: The load needs about ")
             .nth(1)
             .and_then(|rest| rest.split(" of").next());
         assert_eq!(share, warning, "{options}");
@@ -136,7 +163,7 @@ fn rate_beyond_the_network_card_gets_a_warning_also_without_a_probe() {
 }
 
 #[test]
-fn prediction_from_a_disturbed_probe_has_a_caveat() {
+fn sizing_from_a_disturbed_probe_has_a_caveat() {
     let folder = Folder::of("numa-nvme");
     folder.write(
         "capacity.toml",

@@ -38,18 +38,5 @@ fn probe_of_this_host_and_a_peer_feeds_the_plan_and_leaves_no_files() {
             .all(|it| it["bytes_per_second"].as_u64() > Some(0))
     );
     assert_eq!(capacity["broker"]["records"][0]["broker_ns"], 5000);
-    assert_contains(&folder.run("plan"), "Throughput: up to");
-}
-
-#[test]
-fn verify_fails_if_a_prediction_is_off_by_more_than_a_quarter() {
-    let folder = Folder::new();
-    folder.write("trial", TRIAL);
-    folder.write(
-        "layout.toml",
-        "[sizing]\nlocal_records_per_second_max = 120000\ndurable_p50_us = 270",
-    );
-    assert_contains(&folder.run("verify --bench sh"), "+20 %");
-    folder.edit("layout.toml", "270", "210");
-    assert_contains(&folder.exits(&[1], "verify --bench sh"), "-30 %");
+    assert_contains(&folder.run("plan"), "% of the disk");
 }

@@ -253,6 +253,7 @@ mod tests {
     fn unrelated_variables_are_ignored() {
         let others = [
             ("CORELOG_BROKER", "127.0.0.1:7420"),
+            ("CORELOG_LAYOUT", "/etc/corelog/layout.toml"),
             ("CORELOG_PORT", "tcp://10.0.0.1:7420"),
             ("CORELOG_PORT_7420_TCP", "tcp://10.0.0.1:7420"),
             ("CORELOG_SERVICE_HOST", "10.0.0.1"),

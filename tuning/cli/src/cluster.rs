@@ -1,0 +1,147 @@
+//! The load of a running cluster. `corelog top` logs in and asks the brokers, and this module reads its JSON.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use serde::Deserialize;
+
+use crate::error::{Error, Result};
+use crate::host::distinct;
+use crate::{files, text};
+
+/// Brokers report the rates of topics for their last complete 5 s, which then lie within this interval.
+const INTERVAL: &str = "10s";
+
+/// The options that select a cluster's load.
+#[derive(clap::Args)]
+#[group(id = "observed", multiple = false)]
+pub struct LoadSource {
+    /// Read the load of this running cluster for 10 s. A secured one also needs CORELOG_PROFILE
+    #[arg(long, value_name = "HOST:PORT")]
+    broker: Option<String>,
+    /// Read the load from the output of `corelog top --json`, such as one from the busiest hour
+    #[arg(long, value_name = "FILE")]
+    load: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+pub struct Observed {
+    /// Of all brokers. Never empty.
+    pub shards: Vec<Shard>,
+}
+
+#[derive(Deserialize)]
+pub struct Shard {
+    pub broker: u32,
+    pub shard: usize,
+    pub busy_percent: u8,
+    pub pool: Option<String>,
+    pub per_second: Rates,
+    /// The active topics, busiest first.
+    #[serde(default)]
+    pub topics: Vec<Topic>,
+}
+
+/// A topic's load on one shard.
+#[derive(Deserialize)]
+pub struct Topic {
+    #[serde(rename = "topic")]
+    pub name: String,
+    pub lanes: Vec<u32>,
+    #[serde(flatten)]
+    pub rates: Rates,
+}
+
+/// Traffic of producers and consumers per second.
+#[derive(Clone, Copy, Default, Deserialize)]
+pub struct Rates {
+    pub records_in: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+}
+
+impl LoadSource {
+    pub fn read(&self) -> Result<Option<Observed>> {
+        let json = match (&self.broker, &self.load) {
+            (Some(address), _) => ask(address)?,
+            (None, Some(path)) => files::read(path).map_err(Error::file("read", path))?,
+            (None, None) => return Ok(None),
+        };
+        let observed: Observed = serde_json::from_str(&json).map_err(|error| {
+            Error::Cluster(format!("this is no output of `corelog top --json` ({error})"))
+        })?;
+        if observed.shards.is_empty() {
+            return Err(Error::Cluster("it lists no shard".into()));
+        }
+        Ok(Some(observed))
+    }
+}
+
+fn ask(address: &str) -> Result<String> {
+    let program = files::find_program("corelog").ok_or_else(|| {
+        Error::Cluster("corelog is neither beside this program nor in PATH. Give --load".into())
+    })?;
+
+    text::warn(&format!("Watching {address} for {INTERVAL}."));
+    let output = Command::new(&program)
+        .args(["top", "--json", "--interval", INTERVAL, "--broker", address])
+        .stderr(Stdio::inherit())
+        .output()
+        .map_err(Error::file("run", &program))?;
+    if !output.status.success() {
+        return Err(Error::Cluster(format!("`corelog top --broker {address}` has failed")));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+impl Observed {
+    pub fn brokers(&self) -> Vec<u32> {
+        distinct(self.shards.iter().map(|shard| shard.broker))
+    }
+
+    pub fn shards_of(&self, broker: u32) -> impl Iterator<Item = &Shard> {
+        self.shards.iter().filter(move |shard| shard.broker == broker)
+    }
+
+    /// The traffic of the whole cluster.
+    pub fn total(&self) -> Rates {
+        Rates::sum(self.shards.iter().map(|shard| shard.per_second))
+    }
+
+    /// Processor time per second outside the pools, on the busiest broker.
+    pub fn busy_cores(&self) -> f64 {
+        let cores_of = |broker: u32| {
+            let ordinary = self.shards_of(broker).filter(|shard| shard.pool.is_none());
+            ordinary.map(|shard| f64::from(shard.busy_percent)).sum::<f64>() / 100.0
+        };
+        self.brokers().into_iter().map(cores_of).fold(0.0, f64::max)
+    }
+}
+
+impl Rates {
+    pub fn sum(parts: impl Iterator<Item = Self>) -> Self {
+        parts.fold(Self::default(), |sum, part| Self {
+            records_in: sum.records_in.saturating_add(part.records_in),
+            bytes_in: sum.bytes_in.saturating_add(part.bytes_in),
+            bytes_out: sum.bytes_out.saturating_add(part.bytes_out),
+        })
+    }
+
+    pub fn without(self, part: Self) -> Self {
+        Self {
+            records_in: self.records_in.saturating_sub(part.records_in),
+            bytes_in: self.bytes_in.saturating_sub(part.bytes_in),
+            bytes_out: self.bytes_out.saturating_sub(part.bytes_out),
+        }
+    }
+
+    /// In both directions.
+    pub fn bytes(self) -> u64 {
+        self.bytes_in.saturating_add(self.bytes_out)
+    }
+
+    /// Mean size of a record, with its part of the batch's header. `None` without records.
+    pub fn record_bytes(self) -> Option<u64> {
+        Some(self.bytes_in.checked_div(self.records_in)?.clamp(1, 16 << 20))
+    }
+}

@@ -1,0 +1,40 @@
+//! The table below the map: which topics load which core of a running cluster.
+
+use crate::cluster::{Observed, Shard};
+use crate::layout::Layout;
+use crate::probe::Section;
+use crate::text::bandwidth;
+
+const TOPICS_SHOWN: usize = 3;
+
+pub fn section(observed: &Observed, layout: Option<&Layout>) -> Section {
+    let row = |shard: &Shard| {
+        // A layout with another number of shards is not the one that this broker runs on.
+        let shard_count = observed.shards_of(shard.broker).count();
+        let layout = layout.filter(|layout| layout.cores.len() == shard_count);
+        let core = layout.and_then(|layout| layout.cores.get(shard.shard));
+        vec![
+            shard.broker.to_string(),
+            shard.shard.to_string(),
+            core.map_or_else(|| "?".to_owned(), usize::to_string),
+            shard.pool.clone().unwrap_or_else(|| "-".to_owned()),
+            format!("{} %", shard.busy_percent),
+            topics(shard),
+        ]
+    };
+    Section {
+        title: "Load",
+        header: ["broker", "shard", "core", "pool", "busy", "topics"].map(String::from).to_vec(),
+        rows: observed.shards.iter().map(row).collect(),
+    }
+}
+
+fn topics(shard: &Shard) -> String {
+    let shown = shard.topics.iter().take(TOPICS_SHOWN);
+    let mut parts: Vec<String> =
+        shown.map(|topic| format!("{} {}", topic.name, bandwidth(topic.rates.bytes()))).collect();
+    if shard.topics.len() > TOPICS_SHOWN {
+        parts.push(format!("{} more", shard.topics.len() - TOPICS_SHOWN));
+    }
+    parts.join(", ")
+}

@@ -1,0 +1,149 @@
+//! Finds quiet producers that share a busy core, the *victims*, and describes their situation as a scenario of the bench.
+//! All other work on that core is their *neighbour*.
+
+use std::cmp::Reverse;
+
+use super::Inputs;
+use crate::cluster::{Observed, Rates, Shard, Topic};
+use crate::error::{Error, Result};
+use crate::host::distinct;
+use crate::text::{bandwidth, count};
+
+/// From here on, the median record finds its shard at other work.
+const BUSY_PERCENT_MIN: u8 = 50;
+
+/// A topic within these rates takes a few percent of a core, even without batches.
+const QUIET_RECORDS_MAX: u64 = 2_000;
+const QUIET_BYTES_MAX: u64 = 4_000_000;
+/// More quiet topics may fill the core themselves, and only the operator knows which of them matter.
+const QUIET_TOPICS_MAX: usize = 4;
+
+/// A turn of `prove` lasts half a second, and needs some samples.
+const SCENARIO_RECORDS_MIN: u64 = 100;
+
+pub struct Victims<'a> {
+    observed: &'a Observed,
+    shard: &'a Shard,
+    /// Never empty.
+    topics: Vec<&'a Topic>,
+}
+
+impl<'a> Victims<'a> {
+    /// Returns the victims on the busiest shard that has some. The `named` topics count whatever their load is.
+    pub fn find(observed: &'a Observed, named: &[String]) -> Result<Option<Self>> {
+        let mut shards: Vec<&Shard> =
+            observed.shards.iter().filter(|shard| shard.pool.is_none()).collect();
+        shards.sort_by_key(|shard| Reverse(shard.busy_percent));
+
+        for name in named {
+            if !shards.iter().flat_map(|shard| &shard.topics).any(|topic| topic.name == *name) {
+                return Err(Error::Plan(format!(
+                    "`corelog top` shows no traffic of the topic {name} outside of a pool. To reserve \
+                     a core all the same, give --pool fast=1 in place of --topic"
+                )));
+            }
+        }
+
+        for shard in shards {
+            let topics: Vec<&Topic> = if named.is_empty() {
+                suffering_topics(shard)
+            } else {
+                shard.topics.iter().filter(|topic| named.contains(&topic.name)).collect()
+            };
+            if !topics.is_empty() {
+                return Ok(Some(Self { observed, shard, topics }));
+            }
+        }
+        Ok(None)
+    }
+
+    fn rates(&self) -> Rates {
+        Rates::sum(self.topics.iter().map(|topic| topic.rates))
+    }
+
+    fn includes(&self, topic: &Topic) -> bool {
+        self.topics.iter().any(|victim| victim.name == topic.name)
+    }
+
+    /// Explains the proposal, and how the topics get into the pool.
+    pub fn advice(&self, pool: &str) -> String {
+        let Shard { broker, shard, busy_percent, topics, .. } = self.shard;
+        let names: Vec<&str> = self.topics.iter().map(|topic| topic.name.as_str()).collect();
+        let mut advice = format!(
+            "The pool {pool} is proposed for {}: {} records/s on shard {shard} of broker {broker}, \
+             which is {busy_percent} % busy.",
+            names.join(", "),
+            count(self.rates().records_in as f64)
+        );
+
+        let is_loud = |topic: &Topic| !self.includes(topic) && !is_quiet(topic.rates);
+        advice += &match topics.iter().find(|topic| is_loud(topic)) {
+            Some(topic) => format!(" Its busiest topic is {}, with {}.", topic.name, bandwidth(topic.rates.bytes())),
+            None => " No other topic there is busy: `corelog clients --accounts` shows who causes the work.".to_owned(),
+        };
+
+        // A victim may have further partitions on other shards.
+        let all = self.observed.shards.iter().flat_map(|shard| &shard.topics);
+        let own = all.clone().filter(|topic| self.includes(topic));
+        let lanes = distinct(own.flat_map(|topic| topic.lanes.iter().copied()));
+        let mut loud = all.filter(|topic| is_loud(topic));
+
+        advice += "\nA topic chooses its pool when it is created, and `corelog topic copy` brings the records over. ";
+        advice += &match loud.find(|topic| topic.lanes.iter().any(|lane| lanes.contains(lane))) {
+            Some(topic) => format!(
+                "Do not give the present lanes to the pool: {} would come along.",
+                topic.name
+            ),
+            None => format!(
+                "Or add `lanes = {lanes:?}` to the pool, which brings along all topics of these lanes."
+            ),
+        };
+        advice
+    }
+
+    /// A scenario of the bench, in which the victims' producer works beside the other load of its broker.
+    pub(super) fn scenario(&self, inputs: &Inputs<'_>, pool: &str) -> String {
+        let own = self.rates();
+        let broker = self.observed.shards_of(self.shard.broker).map(|shard| shard.per_second);
+        let others = Rates::sum(broker).without(own);
+        // The bench's bounds.
+        let size = |rates: Rates| rates.record_bytes().unwrap_or(100).clamp(24, 900_000);
+
+        // Topics and shards are counted over different intervals, so a small rest is no producer.
+        let other_records =
+            if others.records_in > own.records_in / 10 { others.records_in } else { 0 };
+
+        // The scenario repeats the writes. Lookups stand for the rest of the shard's work.
+        let written = self.shard.per_second;
+        let writing_cores = written.records_in as f64 * inputs.record_seconds(size(written));
+        let busy_percent = self.shard.busy_percent.saturating_sub((writing_cores * 100.0) as u8);
+
+        format!(
+            "title = \"a quiet producer beside its neighbour, as observed\"\nseconds = 30\nwarm_up_seconds = 3\n\n\
+             [schedule]\nkind = \"poisson\"\nper_second = {}\n\n\
+             [messages]\nbytes = {}\n\n\
+             [topics]\npool = {pool:?}\n\n\
+             [neighbour]\nper_second = {other_records}\nbytes = {}\nbusy_percent = {busy_percent}\n",
+            own.records_in.max(SCENARIO_RECORDS_MIN),
+            size(own),
+            size(others)
+        )
+    }
+}
+
+fn suffering_topics(shard: &Shard) -> Vec<&Topic> {
+    // Internal topics cannot have a pool.
+    let produced = shard
+        .topics
+        .iter()
+        .filter(|topic| topic.rates.records_in > 0 && !topic.name.starts_with("__"));
+    let quiet: Vec<&Topic> = produced.filter(|topic| is_quiet(topic.rates)).collect();
+    if shard.busy_percent < BUSY_PERCENT_MIN || quiet.len() > QUIET_TOPICS_MAX {
+        return Vec::new();
+    }
+    quiet
+}
+
+fn is_quiet(rates: Rates) -> bool {
+    rates.records_in <= QUIET_RECORDS_MAX && rates.bytes() <= QUIET_BYTES_MAX
+}
