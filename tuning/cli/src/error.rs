@@ -29,6 +29,10 @@ pub enum Error {
         "{count} of the values were not restored. They stay in {journal}: run `corelog-tune revert` again."
     )]
     NotRestored { count: usize, journal: PathBuf },
+    #[error(
+        "An installed layout hides the shards' cores from this command. Run it with `systemd-run --scope --slice {slice}`."
+    )]
+    Fenced { slice: &'static str },
     #[error("Interrupted.")]
     Interrupted,
 }

@@ -94,11 +94,14 @@ impl Layout {
     /// Reads a layout and the machine at `root`, and checks that its cores are online there. `data` overrides the
     /// directories of the layout.
     pub fn read_with_host(path: &Path, root: &Path, data: &[PathBuf]) -> Result<(Self, Host)> {
-        let layout = Self::read(path)?;
+        let mut layout = Self::read(path)?;
         let host = Host::read(root, if data.is_empty() { &layout.host.data } else { data })?;
-        let HostSettings { interrupt_cores, client_cores, other_cores, .. } = &layout.host;
+
+        // A virtual machine may lose spare cores. The rest of the layout must still be applied at its next boot.
+        layout.host.other_cores.retain(|id| host.topology.core(*id).is_some());
+        let HostSettings { interrupt_cores, client_cores, .. } = &layout.host;
         let mut named = layout.broker_cores();
-        named.extend(interrupt_cores.iter().chain(client_cores).chain(other_cores));
+        named.extend(interrupt_cores.iter().chain(client_cores));
         match named.iter().find(|id| host.topology.core(**id).is_none()) {
             Some(id) => Err(Error::content(
                 path,

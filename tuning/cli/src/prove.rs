@@ -108,6 +108,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     data.extend(layouts.iter().flat_map(|it| it.host.data.clone()));
     data.truncate(1);
     let host = Host::read(root, &data)?;
+    crate::apply::require_no_fence(&host)?;
     let bench = Bench::new(arguments.bench.find()?, &host)?;
     let changes: Vec<_> = layouts.iter().map(|layout| Changes::of(root, &host, layout)).collect();
     let comparison = if arguments.with_host {

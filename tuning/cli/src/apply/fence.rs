@@ -1,5 +1,6 @@
 //! Keeps other work off the shards' cores: programs by systemd's slices, and the kernel's workers by their mask.
 
+use crate::error::{Error, Result};
 use crate::host::{Host, ids, parse_cores};
 use crate::layout::Layout;
 use crate::text;
@@ -30,10 +31,18 @@ pub fn drop_ins(other_cores: &[usize]) -> [(String, String); 4] {
     })
 }
 
-/// Whether installed drop-ins keep this process off the shards' cores.
-pub fn is_fenced(host: &Host) -> bool {
+/// Fails if installed drop-ins keep this process off the shards' cores. It would plan and measure on the others.
+pub fn require_no_fence(host: &Host) -> Result<()> {
     let list = host.tree.field(&format!("etc/{}", drop_in_path("user.slice")), "AllowedCPUs=");
-    list.and_then(|list| parse_cores(&list)) == Some(ids(&host.usable_cores()))
+    let allowed = list.and_then(|list| parse_cores(&list)).unwrap_or_default();
+
+    // The list may also name cores that the host has lost since.
+    let usable = ids(&host.usable_cores());
+    let hides_cores = usable.len() < host.topology.cores.len();
+    if hides_cores && !allowed.is_empty() && usable.iter().all(|id| allowed.contains(id)) {
+        return Err(Error::Fenced { slice: BROKER_SLICE });
+    }
+    Ok(())
 }
 
 /// Formats cores as a hexadecimal mask. It has the digits and commas of `present`, as it will when it is read back.

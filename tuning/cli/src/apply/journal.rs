@@ -71,9 +71,12 @@ impl Journal {
         for change in changes {
             let Some(value) = &change.after else { continue };
             let Err(error) = change.setting.write(&self.root, value) else { continue };
-            // Drivers other than the known ones have managed interrupts too.
+            // Drivers other than the known ones have managed interrupts too. A core has only some 200 vectors.
             if change.setting.is_interrupt()
-                && matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::PERM))
+                && matches!(
+                    Errno::from_io_error(&error),
+                    Some(Errno::IO | Errno::PERM | Errno::NOSPC)
+                )
             {
                 refused.push(change);
                 continue;

@@ -9,7 +9,7 @@ mod setting;
 use std::path::PathBuf;
 
 pub use changes::Changes;
-pub use fence::{BROKER_SLICE, is_fenced};
+pub use fence::require_no_fence;
 pub use journal::Journal;
 
 use crate::error::{Error, Result};

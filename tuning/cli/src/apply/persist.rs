@@ -51,9 +51,17 @@ fn unit(program: &Path, layout: &Layout) -> String {
     let mounts: Vec<_> =
         layout.host.data.iter().filter(|it| it.is_absolute()).map(|it| quoted(it)).collect();
     let (program, mounts) = (quoted(program), mounts.join(" "));
+
+    // irqbalance would move the interrupts back onto the shards' cores.
+    let places_interrupts = !layout.host.interrupt_cores.is_empty();
+    let conflict = if places_interrupts {
+        "Conflicts=irqbalance.service\nAfter=irqbalance.service\n"
+    } else {
+        ""
+    };
     format!(
         "[Unit]\nDescription=Host settings for Corelog\nWants=network-online.target\n\
-         After=network-online.target\nBefore=corelogd.service\nRequiresMountsFor={mounts}\n\n\
+         After=network-online.target\nBefore=corelogd.service\nRequiresMountsFor={mounts}\n{conflict}\n\
          [Service]\nType=oneshot\nRemainAfterExit=yes\n\
          ExecStart={program} apply --yes /etc/corelog/layout.toml\nExecStop={program} revert\n\n\
          [Install]\nWantedBy=multi-user.target\n"

@@ -18,7 +18,7 @@ use document::Document;
 use neighbour::Victims;
 use placement::{Demand, Placement};
 
-use crate::apply::{BROKER_SLICE, is_fenced};
+use crate::apply::require_no_fence;
 use crate::capacity::{Capacity, CapacityFile};
 use crate::cluster::{LoadSource, Observed};
 use crate::error::{Error, Result};
@@ -154,6 +154,7 @@ struct Planner<'a> {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     let host = &arguments.source.read()?;
+    require_no_fence(host)?;
     let card = placement::network_card(host, arguments.wishes.nic.as_deref())?;
     let capacity = arguments.capacity.read(host)?;
     let mut wishes = arguments.wishes.clone();
@@ -248,12 +249,6 @@ impl Planner<'_> {
             document.warn(&format!(
                 "The broker cannot run here yet. See `inspect` about {}.",
                 fact.headline()
-            ));
-        }
-        if is_fenced(host) {
-            document.warn(&format!(
-                "An installed layout hides the shards' cores from this command. Run it with \
-                 `systemd-run --scope --slice {BROKER_SLICE}`."
             ));
         }
         if let Some(card) = card.filter(|_| host.cards.len() > 1) {

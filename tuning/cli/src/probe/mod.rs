@@ -78,6 +78,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             .map_err(Error::measuring(format!("the network on {address}")));
     }
     let host = Host::read(Path::new("/"), std::slice::from_ref(&arguments.data))?;
+    crate::apply::require_no_fence(&host)?;
     let volume = &host.volumes[0];
     if let Some(problem) = volume.access.iter().chain(&volume.direct_io).find(|it| *it != "works") {
         return Err(Error::content(

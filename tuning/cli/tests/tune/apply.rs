@@ -145,10 +145,19 @@ fn other_programs_and_kernel_workers_are_kept_off_the_shards() {
         assert_contains(&drop_in(&format!("{unit}.d/corelog")), "AllowedCPUs=0,3-15\n");
     }
     assert_contains(&drop_in("corelogd.service.d/layout"), "Slice=corelog.slice\n");
+    let unit = folder.read("root/etc/systemd/system/corelog-tune.service");
+    assert_contains(&unit, "Conflicts=irqbalance.service\n");
 
     // A shell is now behind the fence too.
     folder.write("root/proc/self/status", "Cpus_allowed_list: 0,3-15");
-    assert_contains(&folder.run("plan --host root --shards 1"), "WARNING: An installed layout");
+    folder.fails("plan --host root --shards 1", "systemd-run --scope --slice corelog.slice");
+    folder.write("root/proc/self/status", "Cpus_allowed_list: 0,3-7");
+    folder.fails("plan --host root --shards 1", "systemd-run --scope --slice corelog.slice");
+
+    // The host has lost the spare core 99.
+    folder.write("layout.toml", "cores = [1]\nhost.other_cores = [0, 99]");
+    folder.run("apply --root root --yes");
+    assert_eq!(folder.read("root/sys/devices/virtual/workqueue/cpumask"), "0001\n");
 
     folder.write("layout.toml", "");
     folder.run("apply --root root --persist root/etc");
