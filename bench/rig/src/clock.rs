@@ -1,4 +1,4 @@
-//! The time of a run: nanoseconds since the first message is due.
+//! The time of a run: nanoseconds since the first record is due.
 
 use std::time::{Duration, Instant};
 

@@ -19,14 +19,15 @@ pub struct Scenario {
     /// Purpose of the scenario.
     #[serde(default)]
     pub about: String,
-    /// How long messages are sent; infinite: until a command ends the run.
+    /// How long records are sent; infinite: until a command ends the run.
     pub seconds: f64,
-    /// Messages of this time are sent and verified, but in no figure.
+    /// Records of this time are sent and verified, but in no figure.
     #[serde(default)]
     pub warm_up_seconds: f64,
     pub schedule: Plan,
-    #[serde(default)]
-    pub messages: Messages,
+    /// Files of release 0.4.0 have the former name.
+    #[serde(default, alias = "messages")]
+    pub records: Records,
     #[serde(default)]
     pub topics: Topics,
     #[serde(default)]
@@ -42,17 +43,17 @@ pub struct Scenario {
     /// Times of a replayed trace, ns.
     #[serde(skip)]
     pub trace: Vec<u64>,
-    /// The bytes of [`Messages::payload`].
+    /// The bytes of [`Records::payload`].
     #[serde(skip)]
     pub payload: Arc<[u8]>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Messages {
-    /// Length of a message's value.
+pub struct Records {
+    /// Length of a record's value.
     pub bytes: usize,
-    /// Distinct keys of each producer; 0: messages have no key.
+    /// Distinct keys of each producer; 0: records have no key.
     pub keys: u64,
     /// Not `none`, which has no acknowledgment to measure.
     #[serde(with = "by_name")]
@@ -61,9 +62,9 @@ pub struct Messages {
     pub producers: u32,
     /// Clients that the producers share, each with its own connections; 0: one per producer, at most 4 or one per thread.
     pub connections: u32,
-    /// How long the client may wait for more messages before it sends a batch.
+    /// How long the client may wait for more records before it sends a batch.
     pub linger_us: u64,
-    /// How long before a message is due the sender stops to sleep and spins.
+    /// How long before a record is due the sender stops to sleep and spins.
     pub spin_us: u64,
     /// Threads that send. As many consumers divide the partitions, and verify them.
     pub threads: u32,
@@ -124,7 +125,7 @@ pub struct Topics {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Readers {
-    /// The messages are verified by the members of a group or the workers of a queue, in place of one consumer.
+    /// The records are verified by the members of a group or the workers of a queue, in place of one consumer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shared: Option<SharedReading>,
     /// Consumers that read everything from the beginning, besides the one that verifies.
@@ -137,7 +138,7 @@ pub struct Readers {
     /// After the run the brokers' caches are emptied, and a new consumer reads everything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub backlog: bool,
-    /// Time that every consumer spends on a message. Once the sending has ended, only that of the backlog does.
+    /// Time that every consumer spends on a record. Once the sending has ended, only that of the backlog does.
     #[serde(skip_serializing_if = "is_zero")]
     pub work_us: u32,
 }
@@ -158,7 +159,7 @@ pub struct Neighbour {
     pub busy_percent: u8,
 }
 
-/// Readers that share the messages, each with a client of its own.
+/// Readers that share the records, each with a client of its own.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(
     untagged,
@@ -170,7 +171,7 @@ pub enum SharedReading {
         group: String,
         members: u32,
     },
-    /// The workers accept each message at once.
+    /// The workers accept each record at once.
     Queue {
         queue: String,
         workers: u32,
@@ -246,7 +247,7 @@ pub struct Bounds {
     pub jitter_us: u64,
 }
 
-impl Default for Messages {
+impl Default for Records {
     fn default() -> Self {
         Self {
             bytes: 100,
@@ -282,7 +283,7 @@ impl Default for Bounds {
     }
 }
 
-impl Messages {
+impl Records {
     /// The names and values of [`Self::client`].
     pub fn client_settings(&self) -> impl Iterator<Item = (&str, String)> {
         let text =
@@ -300,7 +301,7 @@ impl Messages {
 }
 
 impl Scenario {
-    /// One broker, one topic, one producer of small messages.
+    /// One broker, one topic, one producer of small records.
     pub fn new(schedule: Plan, seconds: f64) -> Self {
         Self {
             title: String::new(),
@@ -308,7 +309,7 @@ impl Scenario {
             seconds,
             warm_up_seconds: 0.0,
             schedule,
-            messages: Messages::default(),
+            records: Records::default(),
             topics: Topics::default(),
             readers: Readers::default(),
             neighbour: None,
@@ -322,13 +323,13 @@ impl Scenario {
 
     /// The streams of all producers. Stream `p * topics + t` goes from producer `p` to topic `t`.
     pub fn streams(&self) -> Vec<Stream> {
-        let (keys, level) = (self.messages.keys, self.messages.level);
+        let (keys, level) = (self.records.keys, self.records.level);
         self.streams_with(|_, topic| Stream { topic, keys, level })
     }
 
     /// The same, for producers that are not alike. `stream`: of a producer and a topic.
     pub fn streams_with(&self, stream: impl Fn(u32, u32) -> Stream) -> Vec<Stream> {
-        let (producers, topics) = (self.messages.producers, self.topics.count);
+        let (producers, topics) = (self.records.producers, self.topics.count);
         (0..producers * topics).map(|at| stream(at / topics, at % topics)).collect()
     }
 
@@ -380,16 +381,16 @@ impl Scenario {
         within("seconds", self.seconds, 0.1, 1e6)?;
         within("warm_up_seconds", self.warm_up_seconds, 0.0, self.seconds * 0.9)?;
         self.schedule.check()?;
-        ensure!(self.messages.level.is_acknowledged(), "`messages.level` must not be `none`");
-        within("messages.bytes", self.messages.bytes as f64, HEAD_BYTES as f64, 900_000.0)?;
-        within("messages.producers", self.messages.producers.into(), 1.0, 10_000.0)?;
-        within("messages.connections", self.messages.connections.into(), 0.0, 1_000.0)?;
-        within("messages.threads", self.messages.threads.into(), 1.0, 256.0)?;
+        ensure!(self.records.level.is_acknowledged(), "`records.level` must not be `none`");
+        within("records.bytes", self.records.bytes as f64, HEAD_BYTES as f64, 900_000.0)?;
+        within("records.producers", self.records.producers.into(), 1.0, 10_000.0)?;
+        within("records.connections", self.records.connections.into(), 0.0, 1_000.0)?;
+        within("records.threads", self.records.threads.into(), 1.0, 256.0)?;
         ensure!(
-            self.messages.threads <= self.messages.clients(),
-            "each of `messages.threads` needs a client: raise `messages.producers` or `messages.connections`"
+            self.records.threads <= self.records.clients(),
+            "each of `records.threads` needs a client: raise `records.producers` or `records.connections`"
         );
-        within("messages.keys", self.messages.keys as f64, 0.0, 1e6)?;
+        within("records.keys", self.records.keys as f64, 0.0, 1e6)?;
         within("topics.count", self.topics.count.into(), 1.0, 100_000.0)?;
         within("topics.partitions", self.topics.partitions.into(), 1.0, 10_000.0)?;
         within("readers.catch_up", self.readers.catch_up.into(), 0.0, 16.0)?;
@@ -402,8 +403,8 @@ impl Scenario {
             );
         }
         within("broker.count", self.broker.count as f64, 1.0, 9.0)?;
-        let streams = u64::from(self.messages.producers) * u64::from(self.topics.count);
-        within("messages.producers x topics.count", streams as f64, 1.0, f64::from(1 << 24))?;
+        let streams = u64::from(self.records.producers) * u64::from(self.topics.count);
+        within("records.producers x topics.count", streams as f64, 1.0, f64::from(1 << 24))?;
         for fault in &self.faults {
             within("faults.at_seconds", fault.at_seconds, 0.0, self.seconds)?;
             within("faults.for_seconds", fault.for_seconds, 0.01, self.seconds)?;
@@ -421,11 +422,11 @@ impl Scenario {
                 "a `neighbour` needs a single broker without `broker.secure`, and neither a kill nor `readers.backlog`"
             );
         }
-        let survives = self.messages.level == Durability::QuorumDurable
-            || (self.broker.count == 1 && self.messages.level == Durability::LeaderDurable);
+        let survives = self.records.level == Durability::QuorumDurable
+            || (self.broker.count == 1 && self.records.level == Durability::LeaderDurable);
         if kills && !survives {
             bail!(
-                "`faults` kill a broker, and `messages.level` need not survive that: losses would prove nothing"
+                "`faults` kill a broker, and `records.level` need not survive that: losses would prove nothing"
             );
         }
         let expires = self.topics.retention_mib > 0 || self.topics.retention_seconds.is_some();

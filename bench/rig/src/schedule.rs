@@ -1,4 +1,4 @@
-//! The times at which messages are meant to be sent, in nanoseconds since the start of a run. A schedule has no clock,
+//! The times at which records are meant to be sent, in nanoseconds since the start of a run. A schedule has no clock,
 //! and does not wait for the sender.
 
 use anyhow::{Result, bail, ensure};
@@ -31,7 +31,7 @@ pub enum Plan {
     },
     /// Times from a file: one per line, in seconds since the start.
     Trace { file: String },
-    /// Closed loop: a fixed number of messages in flight, so each answer triggers the next message. A slow broker gets
+    /// Closed loop: a fixed number of records in flight, so each answer triggers the next record. A slow broker gets
     /// less load, so no latency is reported.
     Closed { in_flight: u32 },
 }
@@ -166,7 +166,7 @@ mod tests {
         times
     }
 
-    /// Number of messages in each second of a run.
+    /// Number of records in each second of a run.
     fn rates(plan: &Plan, seconds: f64) -> Vec<usize> {
         let second = |time: &u64| time / SECOND as u64;
         all(plan, seconds, 0).chunk_by(|a, b| second(a) == second(b)).map(<[u64]>::len).collect()

@@ -27,7 +27,7 @@ use corelog_rig::history::{History, Stream};
 use corelog_rig::interrupt::Interrupt;
 use corelog_rig::report::thousands;
 use corelog_rig::run::{Prepared, Progress};
-use corelog_rig::scenario::{Messages, Scenario, Topics};
+use corelog_rig::scenario::{Records, Scenario, Topics};
 use corelog_rig::schedule::Plan;
 use screen::Screen;
 
@@ -86,8 +86,8 @@ fn kill_and_prove(brokers: &mut Brokers, load: Duration, screen: &Screen) -> Res
     screen.show("starting three brokers");
     brokers.start_all()?;
     let mut scenario = Scenario::new(Plan::Constant { per_second: PER_SECOND }, f64::INFINITY);
-    scenario.messages =
-        Messages { bytes: RECORD_BYTES, producers: 2, connections: 1, ..Messages::default() };
+    scenario.records =
+        Records { bytes: RECORD_BYTES, producers: 2, connections: 1, ..Records::default() };
     // A topic for each level, with and without keys. In one topic the levels would wait for each other, since a batch
     // has one level and a partition keeps the order.
     scenario.topics =
@@ -98,7 +98,7 @@ fn kill_and_prove(brokers: &mut Brokers, load: Duration, screen: &Screen) -> Res
         level: Durability::ALL[topic as usize],
     });
     let driver =
-        Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.messages)?;
+        Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.records)?;
     let history = History::new(std::process::id().into(), &streams)
         .promising(|level| level == Durability::QuorumDurable);
     let (forwarded, finished) = Prepared::new(&scenario, &driver, history)?

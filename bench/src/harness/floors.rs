@@ -40,7 +40,7 @@ pub struct Floor {
     pub copy: f64,
     /// The bare loop under the scenario's load.
     pub same_load: BareLoop,
-    /// Messages of this size per second that the bare loop can take, one to a batch.
+    /// Records of this size per second that the bare loop can take, one to a batch.
     pub capacity: f64,
 }
 
@@ -111,7 +111,7 @@ fn options(session: &Session, seconds: f64) -> Options {
 }
 
 fn mode(scenario: &Scenario) -> Mode {
-    if scenario.messages.level.is_durable() { Mode::Durable } else { Mode::Memory }
+    if scenario.records.level.is_durable() { Mode::Durable } else { Mode::Memory }
 }
 
 /// The scenario's load for the bare loop. A schedule that changes is replaced by its base rate, a trace by its mean.
@@ -128,11 +128,11 @@ fn shape(scenario: &Scenario) -> Shape {
         name: "the same load",
         connections: match pace {
             Pace::InFlight(_) => 1,
-            Pace::PerSecond(_) => scenario.messages.clients() as usize,
+            Pace::PerSecond(_) => scenario.records.clients() as usize,
         },
         pace,
         records_per_batch: 1,
-        record_bytes: scenario.messages.bytes,
+        record_bytes: scenario.records.bytes,
     }
 }
 

@@ -45,7 +45,7 @@ impl Stored {
             let times = scenario.trace.iter().map(|time| format!("{:.9}\n", *time as f64 / 1e9));
             fs::write(folder.join(TRACE), times.collect::<String>())?;
         }
-        if let Some(Payload::File { file }) = &mut scenario.messages.payload {
+        if let Some(Payload::File { file }) = &mut scenario.records.payload {
             PAYLOAD.clone_into(file);
             fs::write(folder.join(PAYLOAD), &scenario.payload)?;
         }

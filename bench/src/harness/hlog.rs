@@ -23,7 +23,7 @@ pub fn write(
     let mut serializer = V2DeflateSerializer::new();
     let start = UNIX_EPOCH + Duration::from_secs(began);
     let mut writer = IntervalLogWriterBuilder::new()
-        .add_comment(&format!("{name} time, ns; an interval has the messages that were due in it"))
+        .add_comment(&format!("{name} time, ns; an interval has the records that were due in it"))
         .with_start_time(start)
         .with_base_time(start)
         .with_max_value_divisor(1e6)

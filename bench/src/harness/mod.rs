@@ -3,7 +3,7 @@
 //!
 //! Four rules keep its figures honest. A [schedule](corelog_rig::schedule) never waits for answers, so a slow broker gets no
 //! less load. The rig's `results` count response time from the intended send time, and keep service time apart. Its `run`
-//! verifies every message. [`floors`] measures the machine in the same run, and [`outcome`] reports first how much
+//! verifies every record. [`floors`] measures the machine in the same run, and [`outcome`] reports first how much
 //! the machine disturbed the run.
 
 mod beside_kafka;
@@ -44,7 +44,7 @@ use target::{Session, Target};
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Send a load, verify every message, and write a report
+    /// Send a load, verify every record, and write a report
     ///
     /// Describe the load with options, as in `corelog-bench run --rate 10000 --size 1KiB --partitions 12`, or name a
     /// scenario. With both, the options replace those keys of the scenario.

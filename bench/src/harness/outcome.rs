@@ -90,7 +90,7 @@ pub struct Figures {
     pub first_failure: Option<String>,
     pub per_second: f64,
     pub megabytes_per_second: f64,
-    /// Processor time of the brokers per million messages.
+    /// Processor time of the brokers per million records.
     pub cpu_seconds_per_million: Option<f64>,
     /// See [`Measured::disk_read_per_byte`].
     pub disk_read_per_byte: Option<f64>,
@@ -98,7 +98,7 @@ pub struct Figures {
     pub response: Option<Spread>,
     /// Time from the actual send to the acknowledgment.
     pub service: Spread,
-    /// Time from the intended send until the consumer received the message.
+    /// Time from the intended send until the consumer received the record.
     pub end_to_end: Option<Spread>,
     /// How late the sender was.
     pub lag: Option<Spread>,
@@ -130,11 +130,12 @@ pub struct Interval {
     pub end_to_end: Option<Quantiles>,
 }
 
-/// Service time of the messages that one core acknowledged, by stage.
+/// Service time of the records that one core acknowledged, by stage.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Stages {
     pub core: String,
-    pub messages: u64,
+    #[serde(alias = "messages")]
+    pub records: u64,
     pub service_mean_ns: f64,
     pub stages: Vec<Stage>,
 }
@@ -233,7 +234,7 @@ impl Outcome {
             brokers: brokers.text.clone(),
             origin: brokers.origin,
             fingerprint: fingerprint(scenario, &brokers.settings),
-            client_spins: scenario.messages.spin_us > 0,
+            client_spins: scenario.records.spin_us > 0,
             began_unix_seconds: measured.began,
             host: Host::look(session.folder()),
             conditions: machine,
@@ -286,7 +287,7 @@ impl Outcome {
         checks.fold(Status::passed_if(self.is_clean()), Status::max)
     }
 
-    /// Whether every message was verified, at least half were acknowledged, and every reader was complete.
+    /// Whether every record was verified, at least half were acknowledged, and every reader was complete.
     pub fn is_clean(&self) -> bool {
         self.verdict.is_clean
     }
@@ -302,7 +303,7 @@ impl Outcome {
         &self.intervals[..count.max(1).min(self.intervals.len())]
     }
 
-    /// The longest wait of a message that was due while a fault lasted, or in the interval of its start or end, in ns.
+    /// The longest wait of a record that was due while a fault lasted, or in the interval of its start or end, in ns.
     pub fn pause(&self, fault: &Fault) -> Option<u64> {
         let starts =
             fault.at_seconds - self.interval_seconds()..=fault.at_seconds + fault.for_seconds;
@@ -362,7 +363,7 @@ fn fingerprint(scenario: &Scenario, settings: &str) -> String {
         let times = scenario.trace.iter().flat_map(|time| time.to_le_bytes());
         *file = format!("{:08x}", checksum::crc32c(&times.collect::<Vec<u8>>()));
     }
-    if let Some(Payload::File { file }) = &mut named.messages.payload {
+    if let Some(Payload::File { file }) = &mut named.records.payload {
         *file = format!("{:08x}", checksum::crc32c(&scenario.payload));
     }
     let text = format!("{}\n{settings}", toml::to_string(&named).unwrap_or_default());
@@ -421,7 +422,7 @@ fn checked(measured: &Measured) -> Checked {
     }
 }
 
-/// Describes a run in which most sent messages failed. Messages that an overloaded run never sent do not count.
+/// Describes a run in which most sent records failed. Records that an overloaded run never sent do not count.
 ///
 /// This counts acknowledgments, because the drivers of other protocols report a refusal as an unknown outcome.
 fn too_few_acknowledged(acknowledged: u64, sent: u64) -> Option<String> {
@@ -431,7 +432,7 @@ fn too_few_acknowledged(acknowledged: u64, sent: u64) -> Option<String> {
 
     (acknowledged * 2 < sent).then(|| {
         format!(
-            "most messages were refused or got no answer: only {} of {} sent were acknowledged",
+            "most records were refused or got no answer: only {} of {} sent were acknowledged",
             thousands(acknowledged as f64),
             thousands(sent as f64)
         )
@@ -461,7 +462,7 @@ fn stages(samples: &Samples) -> Vec<Stages> {
     };
     let of = |(core, of): &(String, ShardStages)| Stages {
         core: core.clone(),
-        messages: of.service.count(),
+        records: of.service.count(),
         service_mean_ns: of.service.mean(),
         stages: of.each().map(stage).collect(),
     };
@@ -479,7 +480,7 @@ fn shards(measured: &Measured) -> Vec<Shard> {
 }
 
 fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
-    // A refusal needs no flush, so a broker that refuses every message would beat the floor.
+    // A refusal needs no flush, so a broker that refuses every record would beat the floor.
     if figures.acknowledged == 0 {
         return Vec::new();
     }
@@ -499,7 +500,7 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
         ratio(what, value, bound, of, &|value| format!("{} {unit}", with_two_digits(value)))
     };
     let mut ratios = Vec::new();
-    let (level, round_trip) = (scenario.messages.level, floor.round_trip.p50);
+    let (level, round_trip) = (scenario.records.level, floor.round_trip.p50);
     // The bare loop has no followers. They flush at the same time as their leader, but one round trip away.
     let (replication, plus) = match scenario.broker.count > 1 && level.is_quorum() {
         true => (round_trip, ", plus one round trip to a follower"),
@@ -536,7 +537,7 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
     if !scenario.schedule.is_open() {
         ratios.push(rate("throughput", per_second, floor.same_load.per_second, "/s", &same_load));
     }
-    let capacity = "the bare loop's capacity, one message to a batch";
+    let capacity = "the bare loop's capacity, one record to a batch";
     ratios.extend([
         rate("throughput", per_second, floor.capacity, "/s", capacity),
         rate(
@@ -596,12 +597,12 @@ mod tests {
         let html = page::render(&outcome);
         assert!(html.contains("<b>–</b>response time, median"), "{html}");
         for report in [text::render(&outcome), html] {
-            assert!(report.contains("No message after the warm-up"), "{report}");
+            assert!(report.contains("No record after the warm-up"), "{report}");
         }
     }
 
     #[test]
-    fn run_needs_acknowledgments_for_half_of_its_messages() {
+    fn run_needs_acknowledgments_for_half_of_its_records() {
         assert_eq!(too_few_acknowledged(500, 1_000), None);
         assert!(too_few_acknowledged(499, 1_000).unwrap().contains("only 499 of 1,000 sent"));
         assert!(too_few_acknowledged(0, 0).unwrap().contains("nothing was acknowledged"));

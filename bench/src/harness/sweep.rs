@@ -157,7 +157,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     }
     println!("{conclusion}\n{}", out.join("report.html").display());
     if !is_clean {
-        println!("FAILED: messages were lost, duplicated, reordered or changed in a trial.");
+        println!("FAILED: records were lost, duplicated, reordered or changed in a trial.");
     }
     ensure!(!is_interrupted, Interrupted);
     if found.is_none() && is_clean && blame.is_some() {

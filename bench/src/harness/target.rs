@@ -235,17 +235,17 @@ impl Session {
         let folder = place::temporary_folder(target.dir.as_deref())?;
         if matches!(target.driver, Kind::Nats | Kind::Redis) {
             let driver = target.driver.name();
-            let messages = &scenario.messages;
+            let records = &scenario.records;
             ensure!(
                 !target.broker.is_empty(),
                 "--driver needs a broker that runs already: --broker HOST:PORT"
             );
             ensure!(
-                messages.compression == Compression::None,
+                records.compression == Compression::None,
                 "the driver {driver} has no `compression`"
             );
             ensure!(scenario.topics.pool.is_none(), "the driver {driver} has no pools");
-            if let Some((name, _)) = messages.client_settings().next() {
+            if let Some((name, _)) = records.client_settings().next() {
                 bail!("client setting `{name}`: the driver {driver} takes no settings");
             }
         }
@@ -396,7 +396,7 @@ impl Session {
             #[cfg(feature = "redis")]
             Kind::Redis => Box::new(super::drivers::redis::Redis::connect(resolved[0])?),
             // `Kind::check` has refused the drivers that this build lacks.
-            _ => Box::new(Corelog::connect(&resolved, &self.profile, &scenario.messages)?),
+            _ => Box::new(Corelog::connect(&resolved, &self.profile, &scenario.records)?),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! A result in the terminal: first whether the machine was quiet, last whether every message was verified.
+//! A result in the terminal: first whether the machine was quiet, last whether every record was verified.
 
 use corelog_rig::latency::show;
 use corelog_rig::report::{Table, megabytes, thousands, with_two_digits};
@@ -12,7 +12,7 @@ use super::outcome::{Outcome, Ratio, Spread, Stages};
 pub const DISK_READ: &str = "bytes read from the disk per byte delivered";
 
 /// Part of every report of a closed loop.
-pub const CLOSED: &str = "Closed loop: each answer triggers the next message, so a slow broker \
+pub const CLOSED: &str = "Closed loop: each answer triggers the next record, so a slow broker \
     gets less load. A pause is one slow answer, however many users would have waited for it. \
     Service time is no latency, and no latency is reported.";
 
@@ -115,7 +115,7 @@ pub fn rates(outcome: &Outcome) -> String {
 pub fn pauses(outcome: &Outcome) -> Vec<String> {
     let sentence = |fault: &Fault| {
         let (what, at, pause) = (fault.what.label(), fault.at_seconds, show(outcome.pause(fault)?));
-        Some(format!("Fault at {at} s ({what}): messages waited up to {pause} for their answer."))
+        Some(format!("Fault at {at} s ({what}): records waited up to {pause} for their answer."))
     };
     outcome.scenario.faults.iter().filter_map(sentence).collect()
 }
@@ -133,16 +133,16 @@ fn unsent(outcome: &Outcome) -> Option<String> {
     let slowest = if outcome.conditions.bench_limit().is_some() { "bench" } else { "broker" };
     (unsent > 0.0).then(|| {
         format!(
-            "The {slowest} did not keep up: {} of {} messages that were due were never sent. Their waiting time counts.",
+            "The {slowest} did not keep up: {} of {} records that were due were never sent. Their waiting time counts.",
             thousands(unsent),
             thousands(due)
         )
     })
 }
 
-/// A warning, if the figures contain no acknowledged message.
+/// A warning, if the figures contain no acknowledged record.
 pub fn unmeasured(outcome: &Outcome) -> Option<String> {
-    let warning = "No message after the warm-up was acknowledged, so this run has measured no \
+    let warning = "No record after the warm-up was acknowledged, so this run has measured no \
         latency of the broker's writes.";
     (outcome.figures.acknowledged == 0).then(|| warning.to_owned())
 }
@@ -153,15 +153,14 @@ fn stages(cores: &[Stages]) -> Table {
         [_] => "stage | mean | p50 | p99 | share",
         _ => "stage, of all shards | mean | highest p50 | highest p99 | share",
     });
-    let messages: f64 = cores.iter().map(|core| core.messages as f64).sum();
-    let service_ns: f64 =
-        cores.iter().map(|core| core.service_mean_ns * core.messages as f64).sum();
+    let records: f64 = cores.iter().map(|core| core.records as f64).sum();
+    let service_ns: f64 = cores.iter().map(|core| core.service_mean_ns * core.records as f64).sum();
 
     for name in STAGES {
         let (mut total_ns, mut p50, mut p99) = (0.0, 0, 0);
         for core in cores {
             let Some(stage) = core.stages.iter().find(|stage| stage.name == name) else { continue };
-            total_ns += stage.mean_ns * core.messages as f64;
+            total_ns += stage.mean_ns * core.records as f64;
             p50 = stage.p50.max(p50);
             p99 = stage.p99.max(p99);
         }
@@ -170,7 +169,7 @@ fn stages(cores: &[Stages]) -> Table {
             let share = format!("{:.0} %", total_ns * 100.0 / service_ns.max(1.0));
             table.row([
                 name.into(),
-                show((total_ns / messages) as u64),
+                show((total_ns / records) as u64),
                 show(p50),
                 show(p99),
                 share,
@@ -256,9 +255,9 @@ mod tests {
     use crate::harness::outcome::Stage;
 
     #[test]
-    fn stage_of_two_cores_is_one_row_that_weighs_them_by_their_messages() {
-        let core = |messages, mean_ns: f64, p50, p99| Stages {
-            messages,
+    fn stage_of_two_cores_is_one_row_that_weighs_them_by_their_records() {
+        let core = |records, mean_ns: f64, p50, p99| Stages {
+            records,
             service_mean_ns: 2.0 * mean_ns,
             stages: vec![Stage { name: "flush".into(), mean_ns, p50, p99 }],
             ..Stages::default()

@@ -35,7 +35,7 @@ fn scenario(folder: &Path, more: &str) -> String {
     let path = folder.join("short.toml");
     let text = format!(
         "title = 'short'\nseconds = 3\n[schedule]\nkind = 'constant'\nper_second = \
-         500\n[messages]\nproducers = 4\nkeys = 10\n{more}"
+         500\n[records]\nproducers = 4\nkeys = 10\n{more}"
     );
     std::fs::write(&path, text).unwrap();
     path.display().to_string()
@@ -150,8 +150,8 @@ fn after_a_failover_the_stages_are_those_of_the_new_leader() {
     // There is one partition, and it had two leaders.
     let cores = cores(&result);
     assert!(cores.len() >= 2, "{cores:?}");
-    let messages = |of: &Value| of["messages"].as_u64().unwrap();
-    let reported: u64 = result["stages"].as_array().unwrap().iter().map(messages).sum();
+    let records = |of: &Value| of["records"].as_u64().unwrap();
+    let reported: u64 = result["stages"].as_array().unwrap().iter().map(records).sum();
     assert!(reported > 0 && reported <= result["verdict"]["acknowledged"].as_u64().unwrap());
 }
 
@@ -165,7 +165,7 @@ fn frozen_follower_does_not_stop_acknowledgments() {
     let scenario = scenario(folder.path(), &format!("{fault}[broker]\ncount = 3\n"));
     let result = verified(&[&scenario], &out);
 
-    // The follower continues at 3.5 s at the earliest. Messages that were due during its freeze are acknowledged before that.
+    // The follower continues at 3.5 s at the earliest. Records that were due during its freeze are acknowledged before that.
     let start = |interval: &Value| interval["at_seconds"].as_f64().unwrap();
     let intervals = result["intervals"].as_array().unwrap();
     let is_served_during_freeze = intervals.windows(2).any(|pair| {

@@ -22,7 +22,7 @@ fn frozen(name: &str, folder: &Path) -> (Value, String) {
     (result(&out), printed)
 }
 
-/// Number of messages, and of those that took at least half a second.
+/// Number of records, and of those that took at least half a second.
 fn slow(spread: &Value) -> (f64, f64) {
     let count = spread["count"].as_f64().unwrap();
     let points = spread["curve"].as_array().unwrap().iter();
@@ -53,14 +53,14 @@ fn a_freeze_shows_in_every_open_loop_and_in_no_closed_loop() {
         } else {
             closed += 1;
             assert!(figures["response"].is_null(), "{name} reports a response time");
-            // Only messages in flight were delayed. On any host, a caller begins at most seven waits of half a second in
+            // Only records in flight were delayed. On any host, a caller begins at most seven waits of half a second in
             // three seconds. The curve has ten points per nine, so this count is up to a quarter too high.
             let (count, slow) = slow(&figures["service"]);
-            println!("{name}: {slow:.0} of {count:.0} messages took half a second");
+            println!("{name}: {slow:.0} of {count:.0} records took half a second");
             let in_flight = result["scenario"]["schedule"]["in_flight"].as_f64().unwrap();
             assert!(
                 slow <= 9.0 * in_flight,
-                "{name}: {slow} of {count} messages took half a second"
+                "{name}: {slow} of {count} records took half a second"
             );
             assert!(
                 printed.contains("CLOSED LOOP") && printed.contains("is no latency"),

@@ -141,7 +141,7 @@ fn stored_results_are_those_of_the_loads_that_the_command_runs() {
         }
 
         let measured = &result["scenario"];
-        for table in ["schedule", "messages", "topics", "readers", "broker"] {
+        for table in ["schedule", "records", "topics", "readers", "broker"] {
             for (key, value) in scenario[table].as_object().into_iter().flatten() {
                 let used = &measured[table][key];
                 assert!(used.as_f64() == value.as_f64(), "{load}: {key} is {value}, was {used}");

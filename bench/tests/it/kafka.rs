@@ -13,7 +13,7 @@ fn scenario(folder: &Path, seconds: u32, more: &str) -> String {
     let path = folder.join("short.toml");
     let text = format!(
         "title = 'short'\nseconds = {seconds}\n[schedule]\nkind = 'constant'\nper_second = 500\n\
-         [messages]\nproducers = 2\nkeys = 10\n[topics]\ncount = 2\npartitions = 3\n{more}"
+         [records]\nproducers = 2\nkeys = 10\n[topics]\ncount = 2\npartitions = 3\n{more}"
     );
     std::fs::write(&path, text).unwrap();
     path.display().to_string()

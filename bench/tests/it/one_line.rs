@@ -26,7 +26,7 @@ fn printed_scenario_has_every_option_and_is_read_back_unchanged() {
          --producers 6 --keys 7 --consumers 9 --durability quorum_memory --linger 2ms --brokers 3",
     );
     for expected in [
-        "title = \"Messages of 1,024 bytes, 10,000 per second, to 24 partitions\"",
+        "title = \"Records of 1,024 bytes, 10,000 per second, to 24 partitions\"",
         "seconds = 60.0\nwarm_up_seconds = 5.0",
         "per_second = 10000.0",
         "bytes = 1024\nkeys = 7\nlevel = \"quorum_memory\"\nproducers = 6",
@@ -54,7 +54,7 @@ fn title_keeps_a_rate_below_one_per_second() {
 fn option_replaces_only_its_key_of_a_named_scenario_and_is_checked() {
     let text = printed("run three-brokers --in-flight 8");
     assert!(text.contains("in_flight = 8") && text.contains("[broker]\ncount = 3"), "{text}");
-    fails(bench(&words("run --size 3")), "`messages.bytes` is 3");
+    fails(bench(&words("run --size 3")), "`records.bytes` is 3");
 }
 
 #[test]

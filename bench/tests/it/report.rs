@@ -36,7 +36,7 @@ fn a_run_fills_every_chart_of_its_page() {
         }
         assert!(points.iter().all(|&count| count >= 8), "{title}: {points:?} points");
     }
-    // Every message has these stages.
+    // Every record has these stages.
     for stage in ["write", "flush", "outside"] {
         assert!(page.contains(&format!("<title>{stage}: ")), "no bar of {stage}");
     }
@@ -56,7 +56,7 @@ fn further_consumers_get_every_record_and_the_backlog_comes_from_the_disk() {
 
     // These 200 KB fit into the broker's cache, so they come from the disk only if the bench empties it.
     let text = "title = 'readers'\nseconds = 1\n[schedule]\nkind = 'constant'\nper_second = 200\n\
-                [messages]\nbytes = 1000\nkeys = 100\n[topics]\npartitions = 8\n\
+                [records]\nbytes = 1000\nkeys = 100\n[topics]\npartitions = 8\n\
                 [readers]\nfan_out = 2\nbacklog = true\n\
                 [broker.settings.log]\nscrub_bytes_per_second = 0\n";
     let scenario = folder.path().join("readers.toml");

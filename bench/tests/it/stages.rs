@@ -12,7 +12,7 @@ struct Reported {
     p50_ms: f64,
 }
 
-/// Sends messages so rarely that none waits for the delay of another.
+/// Sends records so rarely that none waits for the delay of another.
 fn run(folder: &Path, stage: &str, delay_ms: u32) -> Reported {
     let scenario = folder.join("one-at-a-time.toml");
     let text = format!(

@@ -196,7 +196,7 @@ impl Load {
 
         format!(
             "title = 'corelog-tune'\nseconds = 1\nschedule = {{ {schedule} }}\n\
-             messages = {{ bytes = {record_bytes} }}\ntopics.partitions = {partitions}\n"
+             records = {{ bytes = {record_bytes} }}\ntopics.partitions = {partitions}\n"
         )
     }
 }

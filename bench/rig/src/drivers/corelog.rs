@@ -14,17 +14,17 @@ use corelog::{
 };
 
 use super::{
-    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
+    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Outgoing, Producer, Reader, Record,
     ShardWork, TopicPlan, id_of, settings, tag_of,
 };
 use crate::history::Partition;
 use crate::mailbox::Mailbox;
-use crate::scenario::{Messages, SharedReading};
+use crate::scenario::{Records, SharedReading};
 
 pub struct Corelog {
     addresses: Vec<SocketAddr>,
     profile: Profile,
-    messages: Messages,
+    records: Records,
     /// The whole cluster, including brokers whose addresses were not given.
     brokers: Vec<(BrokerId, SocketAddr)>,
     /// Replicas of each partition.
@@ -53,13 +53,9 @@ const FORMING_TIME_MAX: Duration = Duration::from_secs(30);
 const CORES_PER_BROKER: u32 = 1 << 16;
 
 impl Corelog {
-    pub fn connect(
-        addresses: &[SocketAddr],
-        profile: &Profile,
-        messages: &Messages,
-    ) -> Result<Self> {
+    pub fn connect(addresses: &[SocketAddr], profile: &Profile, records: &Records) -> Result<Self> {
         // A wrong setting is refused before the run creates anything.
-        settings::apply(messages, &mut corelog::engine::Config::new(Vec::new()))?;
+        settings::apply(records, &mut corelog::engine::Config::new(Vec::new()))?;
 
         let client = builder(addresses, profile).connect()?;
         let begin = Instant::now();
@@ -82,7 +78,7 @@ impl Corelog {
         Ok(Self {
             addresses: addresses.to_vec(),
             profile: profile.clone(),
-            messages: messages.clone(),
+            records: records.clone(),
             brokers,
             replicas,
             client,
@@ -133,7 +129,7 @@ impl Corelog {
     fn configured(&self) -> Result<(corelog::Builder, ConsumerConfig)> {
         let mut consumer = Ok(ConsumerConfig::default());
         let builder = builder(&self.addresses, &self.profile)
-            .configure(|config| consumer = settings::apply(&self.messages, config));
+            .configure(|config| consumer = settings::apply(&self.records, config));
         Ok((builder, consumer?))
     }
 
@@ -163,7 +159,7 @@ fn builder(addresses: &[SocketAddr], profile: &Profile) -> corelog::Builder {
 
 impl Driver for Corelog {
     fn about(&self) -> About {
-        let level = self.messages.level;
+        let level = self.records.level;
         let place = match self.replicas {
             _ if !level.is_quorum() => "the leader".to_owned(),
             0 | 1 => "the broker".to_owned(),
@@ -198,7 +194,7 @@ impl Driver for Corelog {
             }
             result?;
         }
-        let senders = (0..self.messages.clients()).map(|_| self.sender(&names));
+        let senders = (0..self.records.clients()).map(|_| self.sender(&names));
         let senders = senders.collect::<Result<Vec<_>>>()?;
         self.senders.lock().unwrap_or_else(PoisonError::into_inner).extend(senders);
         let topics = Topics { names, plan: plan.clone() };
@@ -343,10 +339,10 @@ struct Sender {
 }
 
 impl Producer for Sender {
-    fn send(&mut self, message: &Message<'_>) -> Result<(), Failure> {
-        let &Message { id, partition, key, level, .. } = message;
-        let topic = &self.topics.names[message.topic as usize];
-        let mut record = Sending::to(topic).value(message.value).level(level).stages();
+    fn send(&mut self, outgoing: &Outgoing<'_>) -> Result<(), Failure> {
+        let &Outgoing { id, partition, key, level, .. } = outgoing;
+        let topic = &self.topics.names[outgoing.topic as usize];
+        let mut record = Sending::to(topic).value(outgoing.value).level(level).stages();
         record.key = key;
         record.partition = partition;
         self.producer.send(&record, tag_of(id)).map_err(|error| failure(&error))
@@ -445,7 +441,7 @@ mod tests {
             Config { shards: 1, free_bytes_min: 0, ..Config::embedded(folder.path().join("data")) };
         let broker = Broker::start(config).unwrap();
         let driver =
-            Corelog::connect(&[broker.address()], &Profile::default(), &Messages::default())
+            Corelog::connect(&[broker.address()], &Profile::default(), &Records::default())
                 .unwrap();
         let admin = driver.client.admin();
         admin.create_topic("bench-1", 1).unwrap();

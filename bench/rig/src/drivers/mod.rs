@@ -1,7 +1,7 @@
 //! The interface to a broker. Another kind of broker needs only a [`Driver`] that creates topics, provides
 //! producers and readers, and states what an acknowledgment means.
 //!
-//! The harness decides when a message is sent. The driver stamps an answer when it arrives ([`Deliveries::push`]).
+//! The harness decides when a record is sent. The driver stamps an answer when it arrives ([`Deliveries::push`]).
 
 pub mod corelog;
 mod settings;
@@ -33,13 +33,13 @@ pub trait Driver: Send + Sync {
         anyhow::bail!("the driver {} cannot delete topics", self.about().name)
     }
 
-    /// A new client. The outcomes of its messages go to `deliveries`.
+    /// A new client. The outcomes of its records go to `deliveries`.
     fn producer(&self, plan: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>>;
 
     /// A new client that reads these partitions from the beginning.
     fn reader(&self, plan: &TopicPlan, partitions: &[Partition]) -> Result<Box<dyn Reader>>;
 
-    /// A new client that gets a share of the messages: at least once each, and in any order.
+    /// A new client that gets a share of the records: at least once each, and in any order.
     fn shared_reader(&self, _: &TopicPlan, _: &SharedReading) -> Result<Box<dyn Reader>> {
         anyhow::bail!(
             "the driver {} has no groups or queues: remove `readers.shared`",
@@ -102,8 +102,8 @@ impl TopicPlan {
     }
 }
 
-/// A message to send.
-pub struct Message<'a> {
+/// A record to send.
+pub struct Outgoing<'a> {
     pub id: RecordId,
     pub topic: u32,
     /// `None`: the client chooses.
@@ -113,10 +113,10 @@ pub struct Message<'a> {
     pub level: Durability,
 }
 
-/// The upper bits of a delivery tag are the stream, the lower ones the message's sequence number.
+/// The upper bits of a delivery tag are the stream, the lower ones the record's sequence number.
 const SEQUENCE_BITS: u32 = 40;
 
-/// The number that a client returns with the outcome of this message.
+/// The number that a client returns with the outcome of this record.
 pub fn tag_of(id: RecordId) -> u64 {
     u64::from(id.stream) << SEQUENCE_BITS | id.sequence
 }
@@ -127,8 +127,8 @@ pub fn id_of(tag: u64) -> RecordId {
 }
 
 pub trait Producer: Send {
-    /// Hands a message to the client. May block while the client has no room.
-    fn send(&mut self, message: &Message<'_>) -> Result<(), Failure>;
+    /// Hands a record to the client. May block while the client has no room.
+    fn send(&mut self, outgoing: &Outgoing<'_>) -> Result<(), Failure>;
 }
 
 pub trait Reader: Send {
@@ -158,7 +158,7 @@ pub struct ShardWork {
 
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The message is not stored and never will be.
+    /// The record is not stored and never will be.
     pub definite: bool,
     pub text: Box<str>,
 }
@@ -166,14 +166,14 @@ pub struct Failure {
 #[derive(Clone, Copy, Debug)]
 pub struct Acknowledged {
     pub partition: u32,
-    /// Offset of the first message; `None` if the broker does not report it.
+    /// Offset of the first record; `None` if the broker does not report it.
     pub offset: Option<u64>,
     /// Core that led the partition then, see [`Driver::core_name`].
     pub core: u32,
     pub stages: Option<StageTimes>,
 }
 
-/// Outcome of consecutive messages of one stream.
+/// Outcome of consecutive records of one stream.
 #[derive(Clone, Debug)]
 pub struct Delivery {
     pub first: RecordId,
@@ -183,11 +183,11 @@ pub struct Delivery {
     pub result: Result<Acknowledged, Failure>,
 }
 
-/// Collects the outcomes of all clients' messages.
+/// Collects the outcomes of all clients' records.
 pub struct Deliveries {
     pub clock: Clock,
     mailbox: Mailbox<Delivery>,
-    /// Number of messages so far.
+    /// Number of records so far.
     count: AtomicU64,
     is_awaited: AtomicBool,
     sender: OnceLock<Thread>,
@@ -220,12 +220,12 @@ impl Deliveries {
         self.mailbox.take(taken);
     }
 
-    /// Number of messages so far.
+    /// Number of records so far.
     pub fn count(&self) -> u64 {
         self.count.load(Ordering::SeqCst)
     }
 
-    /// Waits until there are more than `known` messages, or the time is over. Only one thread may call it.
+    /// Waits until there are more than `known` records, or the time is over. Only one thread may call it.
     pub fn wait_for_more(&self, known: u64, time: Duration) {
         self.sender.get_or_init(std::thread::current);
         self.is_awaited.store(true, Ordering::SeqCst);

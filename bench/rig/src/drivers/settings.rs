@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use corelog::engine::Config;
 use corelog::{ConsumerConfig, Isolation, Partitioner};
 
-use crate::scenario::Messages;
+use crate::scenario::Records;
 
 const NAMES: &str = "batch_bytes_max, delivery_nanos_max, gather_nanos, memory_bytes_max, objective_nanos, \
     partitioner, window_batches, window_bytes; for consumers ahead_bytes_max, bytes_min, isolation, \
@@ -15,12 +15,12 @@ const NAMES: &str = "batch_bytes_max, delivery_nanos_max, gather_nanos, memory_b
     reconnect_nanos_min, request_nanos_max, silence_nanos_max, suspect_nanos, topic_nanos_max";
 
 /// Changes the client's config, and returns that of its consumers.
-pub fn apply(messages: &Messages, client: &mut Config) -> Result<ConsumerConfig> {
-    client.producer.linger_nanos = messages.linger_us * 1_000;
-    client.producer.compression = messages.compression;
+pub fn apply(records: &Records, client: &mut Config) -> Result<ConsumerConfig> {
+    client.producer.linger_nanos = records.linger_us * 1_000;
+    client.producer.compression = records.compression;
 
     let mut consumer = ConsumerConfig::default();
-    for (name, value) in messages.client_settings() {
+    for (name, value) in records.client_settings() {
         set(client, &mut consumer, name, &value)
             .with_context(|| format!("client setting `{name}`"))?;
     }

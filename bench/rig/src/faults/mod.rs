@@ -21,7 +21,7 @@ use crate::brokers::Brokers;
 use crate::drivers::corelog::Corelog;
 use crate::history::{CheckResult, History, Partition, Stream};
 use crate::run::{Prepared, Progress, Run};
-use crate::scenario::{Messages, Scenario, Topics};
+use crate::scenario::{Records, Scenario, Topics};
 use crate::schedule::Plan;
 
 /// Keys and level of each producer.
@@ -46,7 +46,7 @@ pub fn prove(
 ) -> Result<CheckResult> {
     let (scenario, streams) = load(per_second);
     let driver =
-        Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.messages)?;
+        Corelog::connect(&brokers.addresses(), &brokers.add_load_user()?, &scenario.records)?;
     let history = History::new(crate::unix_nanos(), &streams).promising(is_promise);
     let (ended, finished) =
         Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
@@ -67,7 +67,7 @@ pub fn prove(
 pub fn load(per_second: f64) -> (Scenario, Vec<Stream>) {
     let mut scenario = Scenario::new(Plan::Constant { per_second }, f64::INFINITY);
     let producers = 2 * PRODUCERS.len() as u32;
-    scenario.messages = Messages { bytes: 120, producers, connections: 2, ..Messages::default() };
+    scenario.records = Records { bytes: 120, producers, connections: 2, ..Records::default() };
     scenario.topics = Topics { count: 3, partitions: 4, ..Topics::default() };
     let streams = scenario.streams_with(|producer, topic| {
         let (keys, level) = PRODUCERS[producer as usize / 2];

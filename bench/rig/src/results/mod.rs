@@ -1,7 +1,7 @@
 //! The results of a run while it goes on: response times, service times, and the [`History`] that verifies every
-//! message. One thread enters everything. This module has no clock and no sockets.
+//! record. One thread enters everything. This module has no clock and no sockets.
 //!
-//! Response time counts from when a message was meant to be sent, service time from when it was sent. No histogram has
+//! Response time counts from when a record was meant to be sent, service time from when it was sent. No histogram has
 //! both.
 
 mod series;
@@ -20,7 +20,7 @@ use crate::history::{History, Partition, ReadBatch, RecordId, Reply};
 use crate::latency::Latencies;
 use crate::scenario::Scenario;
 
-/// A message that the sender is about to hand to the client.
+/// A record that the sender is about to hand to the client.
 #[derive(Clone, Copy, Debug)]
 pub struct Sent {
     pub stream: u32,
@@ -30,13 +30,13 @@ pub struct Sent {
 
 pub struct Results {
     pub history: History,
-    /// Length of a message's value.
+    /// Length of a record's value.
     bytes: u64,
-    /// Messages that were due earlier are in no figure.
+    /// Records that were due earlier are in no figure.
     warm_up: u64,
     pub series: Series,
     pub totals: Totals,
-    /// Stages of each core that acknowledged messages.
+    /// Stages of each core that acknowledged records.
     pub stages: BTreeMap<u32, ShardStages>,
 }
 
@@ -45,7 +45,7 @@ pub struct Results {
 pub struct Samples {
     pub series: Series,
     pub totals: Totals,
-    /// Stages of each core that acknowledged messages, with the name of the core.
+    /// Stages of each core that acknowledged records, with the name of the core.
     pub stages: Vec<(String, ShardStages)>,
 }
 
@@ -63,7 +63,7 @@ pub struct Totals {
     pub unsent: u64,
     pub response: Latencies,
     pub service: Latencies,
-    /// Time from the intended send until the consumer received the message.
+    /// Time from the intended send until the consumer received the record.
     pub end_to_end: Latencies,
     /// How late the sender was.
     pub lag: Latencies,
@@ -78,7 +78,7 @@ impl Results {
         let nanos = |seconds: f64| (seconds * 1e9) as u64;
         Self {
             history,
-            bytes: scenario.messages.bytes as u64,
+            bytes: scenario.records.bytes as u64,
             warm_up: nanos(scenario.warm_up_seconds),
             series: Series::new(nanos(scenario.interval_seconds())),
             totals: Totals::default(),
@@ -95,7 +95,7 @@ impl Results {
         }
     }
 
-    /// A message was due, and had not been sent when the run ended at `at`. Its response time is at least the time
+    /// A record was due, and had not been sent when the run ended at `at`. Its response time is at least the time
     /// since.
     pub fn on_unsent(&mut self, due: u64, at: u64) {
         self.series.at(due).due += 1;
@@ -181,7 +181,7 @@ impl Samples {
         }
     }
 
-    /// Length of the time in which the counted messages were acknowledged.
+    /// Length of the time in which the counted records were acknowledged.
     pub fn seconds_of(&self, scenario: &Scenario) -> f64 {
         let end = (self.totals.last_at as f64 / 1e9).max(scenario.seconds);
         (end - scenario.warm_up_seconds).max(1e-9)

@@ -1,4 +1,4 @@
-//! A run in intervals of equal length. A latency belongs to the interval in which its message was due, so that an
+//! A run in intervals of equal length. A latency belongs to the interval in which its record was due, so that an
 //! outage shows where it began. An acknowledgment is counted when it arrives.
 
 use std::ops::Range;
@@ -29,7 +29,7 @@ pub struct Interval {
     pub end_to_end: Histogram<u64>,
 }
 
-/// Later messages count in the last interval.
+/// Later records count in the last interval.
 const INTERVALS_MAX: usize = 4_000;
 
 impl Series {

@@ -1,10 +1,10 @@
-//! The stages of service time, as the broker reports them, for the messages that one core acknowledged.
+//! The stages of service time, as the broker reports them, for the records that one core acknowledged.
 
 use corelog_protocol::produce::StageTimes;
 
 use crate::latency::Latencies;
 
-/// In the order of a message's way. The last one is the rest of the service time: client, network, and the wait
+/// In the order of a record's way. The last one is the rest of the service time: client, network, and the wait
 /// until the broker reads its socket. A broker that stands still has no clock for that wait.
 pub const STAGES: [&str; 9] =
     ["socket", "queue", "append", "write", "flush", "replicate", "quorum", "reply", "outside"];

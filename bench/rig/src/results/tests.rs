@@ -1,4 +1,4 @@
-//! Messages with known times.
+//! Records with known times.
 
 use super::*;
 use crate::drivers::{Acknowledged, Failure};
@@ -8,7 +8,7 @@ const MS: u64 = 1_000_000;
 
 fn results(warm_up_seconds: f64) -> Results {
     let mut scenario = Scenario::new(Plan::Constant { per_second: 1.0 }, 30.0);
-    scenario.messages.producers = 2;
+    scenario.records.producers = 2;
     scenario.warm_up_seconds = warm_up_seconds;
     Results::new(&scenario, History::new(1, &scenario.streams()).streaming())
 }
@@ -44,7 +44,7 @@ fn response_time_counts_from_the_intended_time_and_service_time_from_the_send() 
 }
 
 #[test]
-fn a_message_that_was_never_sent_has_a_response_time_and_no_service_time() {
+fn a_record_that_was_never_sent_has_a_response_time_and_no_service_time() {
     let mut results = results(0.0);
     results.on_unsent(100 * MS, 5_100 * MS);
     let totals = &results.totals;
@@ -66,7 +66,7 @@ fn a_failure_is_counted_and_has_a_response_time() {
 }
 
 #[test]
-fn messages_of_the_warm_up_are_verified_and_in_no_figure() {
+fn records_of_the_warm_up_are_verified_and_in_no_figure() {
     let mut results = results(0.1);
     results.on_sent(Sent { stream: 0, due: 0, at: 0 });
     results.on_delivery(&delivery(0, 0, 2 * MS));

@@ -35,7 +35,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Measures from the first message until the sending has nearly ended, while all threads of the run still exist.
+    /// Measures from the first record until the sending has nearly ended, while all threads of the run still exist.
     /// `broker_seconds`: the processor time of the brokers so far, if the bench has started them.
     pub(super) fn watch(run: &Run<'_>, broker_seconds: impl Fn() -> Option<f64>) -> Self {
         run.await_start();
@@ -61,7 +61,7 @@ impl Machine {
             (conditions.busy_percent - own_percent * (1.0 + KERNEL_SHARE)).max(0.0)
         });
         let busiest =
-            if run.scenario.messages.spin_us > 0 { 0.0 } else { threads.fold(0.0, f64::max) };
+            if run.scenario.records.spin_us > 0 { 0.0 } else { threads.fold(0.0, f64::max) };
         Self {
             steal_percent: conditions.steal_percent,
             busy_percent: conditions.busy_percent,

@@ -36,7 +36,7 @@ use crate::os::join;
 use crate::results::{Results, Samples, Sent};
 use crate::scenario::{FaultKind, Scenario};
 
-/// Between the creation of the clients and the first message.
+/// Between the creation of the clients and the first record.
 const LEAD_TIME: Duration = Duration::from_millis(50);
 
 /// How often the mailboxes are emptied.
@@ -45,7 +45,7 @@ const TICK: Duration = Duration::from_millis(5);
 /// How often a waiting thread looks whether the run has ended.
 const POLL: Duration = Duration::from_millis(20);
 
-/// How long messages may stay without an answer, or unread, after the last one was sent.
+/// How long records may stay without an answer, or unread, after the last one was sent.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(40);
 
 /// Shared state of the threads of a run.
@@ -57,13 +57,13 @@ pub struct Run<'a> {
     results: Mutex<Results>,
     outboxes: Vec<Outbox>,
     read: Mailbox<(Partition, ReadBatch)>,
-    /// Messages that were never sent: when they were due, and when the sender gave up.
+    /// Records that were never sent: when they were due, and when the sender gave up.
     unsent: Mailbox<(u64, u64)>,
     read_errors: Mailbox<anyhow::Error>,
     /// Records from `read` that were entered into the results.
     read_count: AtomicU64,
     phase: AtomicU8,
-    /// Ends the sending early. The messages that were sent are still verified.
+    /// Ends the sending early. The records that were sent are still verified.
     interrupt: Interrupt,
 }
 
@@ -73,13 +73,13 @@ enum Phase {
     Sending,
     /// An endless schedule ends here.
     Ending,
-    /// All messages are sent, and some are without an answer or unread.
+    /// All records are sent, and some are without an answer or unread.
     Draining,
     Over,
 }
 
 impl Run<'_> {
-    /// Nanoseconds since the first message was due.
+    /// Nanoseconds since the first record was due.
     pub fn now(&self) -> u64 {
         self.clock.now()
     }
@@ -88,7 +88,7 @@ impl Run<'_> {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Messages that were sent so far.
+    /// Records that were sent so far.
     pub fn sent(&self) -> u64 {
         self.outboxes.iter().map(|outbox| outbox.sent_count.load(Ordering::SeqCst)).sum()
     }
@@ -97,7 +97,7 @@ impl Run<'_> {
         self.outboxes.iter().map(|outbox| outbox.deliveries.count()).sum()
     }
 
-    /// Messages without an answer.
+    /// Records without an answer.
     pub fn in_flight(&self) -> u64 {
         self.sent().saturating_sub(self.answered())
     }
@@ -107,7 +107,7 @@ impl Run<'_> {
             || phase == Phase::Ending && self.interrupt.is_raised()
     }
 
-    /// Sleeps until the first message is due. Returns false if the run is cut short before.
+    /// Sleeps until the first record is due. Returns false if the run is cut short before.
     fn await_start(&self) -> bool {
         self.lasts_until(0.0)
     }
@@ -135,7 +135,7 @@ pub struct Prepared<'a> {
     driver: &'a dyn Driver,
     /// The clients of each thread.
     producers: Vec<Vec<Box<dyn Producer>>>,
-    /// Together they read every message.
+    /// Together they read every record.
     consumers: Vec<Box<dyn Reader>>,
     catch_up: Vec<Box<dyn Reader>>,
     fan_out: Vec<Box<dyn Reader>>,
@@ -166,7 +166,7 @@ impl<'a> Prepared<'a> {
         let plan = topic_plan(scenario, &content);
         driver.make_topics(&plan)?;
 
-        let threads = scenario.messages.threads;
+        let threads = scenario.records.threads;
         let partitions = scenario.partitions();
         let count = partitions.len() as u32;
         let consumers = match &scenario.readers.shared {
@@ -189,7 +189,7 @@ impl<'a> Prepared<'a> {
         let outboxes: Vec<_> = (0..threads).map(|_| Outbox::new(clock)).collect();
         let mut producers = Vec::new();
         for (thread, outbox) in (0..).zip(&outboxes) {
-            let clients = share_of(scenario.messages.clients(), thread, threads)
+            let clients = share_of(scenario.records.clients(), thread, threads)
                 .map(|_| driver.producer(&plan, Arc::clone(&outbox.deliveries)));
             producers.push(clients.collect::<Result<_>>()?);
         }
@@ -351,7 +351,7 @@ pub struct Attempt<'a> {
     pub seed: u64,
     pub progress: Progress,
     pub interrupt: &'a Interrupt,
-    /// When the first message is due. `None`: as soon as the clients are ready.
+    /// When the first record is due. `None`: as soon as the clients are ready.
     pub start: Option<SystemTime>,
 }
 
@@ -376,7 +376,7 @@ pub struct Measured {
     pub broker_cpu_seconds: Option<f64>,
     /// Empty for a short run, and for brokers that the bench has not started.
     pub resources: Vec<Resources>,
-    /// Time from the first message to the last answer.
+    /// Time from the first record to the last answer.
     pub seconds: f64,
 }
 
@@ -386,12 +386,12 @@ impl Measured {
         self.catch_up.iter().chain(&self.fan_out).chain(&self.backlog)
     }
 
-    /// Whether every message was verified, and every reader was complete.
+    /// Whether every record was verified, and every reader was complete.
     pub fn is_clean(&self) -> bool {
         self.checked.is_clean() && self.further_readers().all(CatchUp::is_clean)
     }
 
-    /// Acknowledged messages.
+    /// Acknowledged records.
     pub fn per_second(&self, scenario: &Scenario) -> f64 {
         self.samples.totals.acknowledged as f64 / self.samples.seconds_of(scenario)
     }
@@ -458,7 +458,7 @@ pub fn measure(
     let checked = history.check(&[]);
     let further_readers = finished.catch_up.iter().chain(&finished.fan_out);
     let further_bytes: u64 = further_readers.map(|reader| reader.bytes).sum();
-    let delivered_bytes = checked.held * scenario.messages.bytes as u64 + further_bytes;
+    let delivered_bytes = checked.held * scenario.records.bytes as u64 + further_bytes;
     let mut disk_read_per_byte =
         processes.disk_read_per_byte(read_before, delivered_bytes).filter(|_| !is_killed);
 

@@ -1,4 +1,4 @@
-//! The reading threads. One verifies all messages during the run, and further readers get them again.
+//! The reading threads. One verifies all records during the run, and further readers get them again.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -105,7 +105,7 @@ fn work_on(run: &Run<'_>, count: u64) {
     }
 }
 
-/// The result of a further reader, which started from the first message.
+/// The result of a further reader, which started from the first record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct CatchUp {
     pub records: u64,

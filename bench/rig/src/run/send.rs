@@ -7,23 +7,23 @@ use std::time::{Duration, Instant};
 
 use super::{ANSWER_TIME_MAX, POLL, Phase, Run, Sent};
 use crate::clock::Clock;
-use crate::drivers::{Deliveries, Delivery, Message, Producer};
+use crate::drivers::{Deliveries, Delivery, Outgoing, Producer};
 use crate::history::{RecordId, Stream};
 use crate::mailbox::Mailbox;
 use crate::os;
 use crate::schedule::{Plan, Schedule};
 
-/// Messages in a row before the sender looks whether the run has ended.
+/// Records in a row before the sender looks whether the run has ended.
 const BURST_MAX: u32 = 256;
 
-/// Time after the end of a run in which overdue messages are still sent. The rest count as unsent.
+/// Time after the end of a run in which overdue records are still sent. The rest count as unsent.
 const GRACE_MAX: Duration = Duration::from_secs(10);
 
 /// The sends and answers of one thread. Each thread has its own, so that they share no lock.
 pub struct Outbox {
     pub deliveries: Arc<Deliveries>,
     pub sent: Mailbox<Sent>,
-    /// Messages in `sent` so far.
+    /// Records in `sent` so far.
     pub sent_count: AtomicU64,
 }
 
@@ -41,7 +41,7 @@ impl Outbox {
 pub fn send(run: &Run<'_>, thread: u32, clients: Vec<Box<dyn Producer>>) {
     os::precise_timers();
     let scenario = run.scenario;
-    let threads = scenario.messages.threads;
+    let threads = scenario.records.threads;
     let mut sender = Sender::new(run, thread, clients);
     if !run.await_start() {
         return;
@@ -68,9 +68,9 @@ struct Sender<'a> {
     outbox: &'a Outbox,
     clients: Vec<Box<dyn Producer>>,
     producers: Vec<ProducerState>,
-    /// Number of messages sent so far.
+    /// Number of records sent so far.
     count: u64,
-    /// Index of the producer of the next message.
+    /// Index of the producer of the next record.
     turn: usize,
     value: Vec<u8>,
 }
@@ -85,14 +85,14 @@ struct ProducerState {
 
 impl<'a> Sender<'a> {
     fn new(run: &'a Run<'a>, thread: u32, clients: Vec<Box<dyn Producer>>) -> Self {
-        let messages = &run.scenario.messages;
+        let records = &run.scenario.records;
         let topics = run.scenario.topics.count;
 
         // Each producer goes round all topics, and they start at different ones.
         let producers =
-            share_of(messages.producers, thread, messages.threads).map(|number| ProducerState {
+            share_of(records.producers, thread, records.threads).map(|number| ProducerState {
                 number,
-                next_topic: (u64::from(number) * u64::from(topics) / u64::from(messages.producers))
+                next_topic: (u64::from(number) * u64::from(topics) / u64::from(records.producers))
                     as u32,
                 sequences: vec![0; topics as usize],
             });
@@ -110,7 +110,7 @@ impl<'a> Sender<'a> {
 
     fn open_loop(&mut self, mut schedule: Schedule) {
         let clock = self.run.clock;
-        let spin = self.run.scenario.messages.spin_us * 1_000;
+        let spin = self.run.scenario.records.spin_us * 1_000;
         let end = (self.run.scenario.seconds * 1e9) as u64;
         let give_up_at = end.saturating_add(end.min(GRACE_MAX.as_nanos() as u64));
         let mut next = schedule.next();
@@ -126,7 +126,7 @@ impl<'a> Sender<'a> {
                 break;
             }
             if now > give_up_at {
-                // Far above the broker's rate, so many messages are left that Ctrl-C cannot wait for them.
+                // Far above the broker's rate, so many records are left that Ctrl-C cannot wait for them.
                 for due in next.into_iter().chain(schedule) {
                     if self.run.interrupt.is_raised() {
                         break;
@@ -156,7 +156,7 @@ impl<'a> Sender<'a> {
             }
             let answered = self.outbox.deliveries.count();
             for _ in 0..in_flight.saturating_sub(self.count - answered) {
-                // In a closed loop a message is due when there is room for it.
+                // In a closed loop a record is due when there is room for it.
                 self.send(now);
             }
             self.outbox.deliveries.wait_for_more(answered, clock.until(end).min(POLL));
@@ -178,7 +178,7 @@ impl<'a> Sender<'a> {
         let stream = producer.number * scenario.topics.count + topic;
         let Stream { topic, keys, level } = self.run.streams[stream as usize];
         let id = RecordId { stream, sequence };
-        let key = self.run.content.write(id, scenario.messages.bytes, &mut self.value);
+        let key = self.run.content.write(id, scenario.records.bytes, &mut self.value);
         // Where a command waits for each partition, each must get records all the time.
         let is_spread = keys == 0 && scenario.seconds.is_infinite();
         let partition =
@@ -188,14 +188,14 @@ impl<'a> Sender<'a> {
         self.outbox.sent.push(Sent { stream, due, at: clock.now() });
         self.outbox.sent_count.fetch_add(1, Ordering::SeqCst);
         let key = key.as_ref().map(|key| &key[..]);
-        let message = Message { id, topic, partition, key, value: &self.value, level };
-        if let Err(failure) = self.clients[client].send(&message) {
+        let outgoing = Outgoing { id, topic, partition, key, value: &self.value, level };
+        if let Err(failure) = self.clients[client].send(&outgoing) {
             let (at, result) = (clock.now(), Err(failure));
             self.outbox.deliveries.push(Delivery { first: id, count: 1, at, result });
         }
     }
 
-    /// Waits until every message has an answer.
+    /// Waits until every record has an answer.
     fn drain(&mut self) {
         let limit = Instant::now() + ANSWER_TIME_MAX;
         loop {

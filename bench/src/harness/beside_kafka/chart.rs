@@ -94,7 +94,7 @@ fn class_of(side: &str) -> &'static str {
 struct Figure {
     name: &'static str,
     is_lower_better: bool,
-    /// Gets the bytes of a message too.
+    /// Gets the bytes of a record too.
     of: fn(&Round, usize) -> Option<f64>,
     show: fn(f64) -> String,
 }
@@ -375,7 +375,7 @@ impl Picture {
         let left = column.left;
         self.add_text(left, self.y, "soft", figure.name);
 
-        let of = |round: &Round| (figure.of)(round, report.scenario.messages.bytes);
+        let of = |round: &Round| (figure.of)(round, report.scenario.records.bytes);
         let rounds: Vec<_> = report.sides.iter().map(|side| side.sorted(of)).collect();
         let medians: Vec<_> = rounds.iter().cloned().map(median).collect();
         let better = if figure.is_lower_better { f64::min } else { f64::max };
@@ -557,7 +557,7 @@ mod tests {
     fn bar_is_on_the_line_of_its_side_although_its_load_lacks_another_side() {
         let mut partial = report(0);
         partial.sides.remove(2);
-        partial.scenario.messages.bytes = 1;
+        partial.scenario.records.bytes = 1;
         partial.sides[2].rounds.iter_mut().for_each(|round| round.per_second = 7e6);
         let picture = Picture::of(&[report(0), partial]);
 

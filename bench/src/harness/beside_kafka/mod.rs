@@ -96,7 +96,7 @@ struct SideResult {
     name: String,
     about: About,
     brokers: String,
-    /// Every message of every round was acknowledged and verified, also in the warm-up.
+    /// Every record of every round was acknowledged and verified, also in the warm-up.
     is_verified: bool,
     rounds: Vec<Round>,
 }
@@ -155,7 +155,7 @@ impl Disturbances {
     }
 }
 
-/// Returns whether all messages were verified on all sides.
+/// Returns whether all records were verified on all sides.
 pub fn run(arguments: &Arguments) -> Result<bool> {
     Kind::Kafka.check()?;
     let scenario = scenario::read(&arguments.scenario)?.scaled(arguments.scale);
@@ -224,7 +224,7 @@ fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> 
             ..Target::default()
         };
         let mut scenario = scenario.clone();
-        scenario.messages.level = level;
+        scenario.records.level = level;
         let session = Session::start(&target, &scenario).context(name)?;
         let about = session.driver(&scenario).context(name)?.about();
         let brokers = session.label.text.clone();
@@ -232,7 +232,7 @@ fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> 
             SideResult { name: name.into(), about, brokers, is_verified: true, rounds: Vec::new() };
         Ok(Side { session, scenario, result })
     };
-    let level = scenario.messages.level;
+    let level = scenario.records.level;
     let mut sides = vec![
         start(NATIVE_PORT, Kind::Corelog, &arguments.corelog, &[], level)?,
         start(KAFKA_PORT, Kind::Kafka, &arguments.corelog_kafka, &[], level)?,
@@ -391,9 +391,9 @@ impl Report {
             .map(|side| side.name.as_str())
             .collect();
         match failed.is_empty() {
-            true => "Every message was verified on every side.".into(),
+            true => "Every record was verified on every side.".into(),
             false => format!(
-                "FAILED: messages were refused, lost, duplicated, reordered or changed by: {}. \
+                "FAILED: records were refused, lost, duplicated, reordered or changed by: {}. \
                  `run` gives the details.",
                 failed.join("; ")
             ),

@@ -51,7 +51,7 @@ impl<'a> Series<'a> {
 
     pub fn title(&self) -> String {
         let scenario = &self.reports[0].scenario;
-        let bytes = thousands(scenario.messages.bytes as f64);
+        let bytes = thousands(scenario.records.bytes as f64);
         match scenario.topics.count * scenario.topics.partitions {
             1 => format!("latency against load: records of {bytes} B, one partition"),
             count => format!("latency against load: records of {bytes} B, {count} partitions"),
@@ -107,5 +107,5 @@ impl Point {
 }
 
 fn is_same_load(a: &Scenario, b: &Scenario) -> bool {
-    a.messages == b.messages && a.topics == b.topics && a.broker == b.broker
+    a.records == b.records && a.topics == b.topics && a.broker == b.broker
 }

@@ -15,12 +15,12 @@ use anyhow::{Context, Result, anyhow, ensure};
 use corelog::{ExposeSecret, Login, Profile};
 use corelog_protocol::ids::BrokerId;
 use corelog_rig::drivers::{
-    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
+    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Outgoing, Producer, Reader, Record,
     TopicPlan, id_of, tag_of,
 };
 use corelog_rig::history::Partition;
 use corelog_rig::mailbox::Mailbox;
-use corelog_rig::scenario::{Messages, Scenario, SharedReading};
+use corelog_rig::scenario::{Records, Scenario, SharedReading};
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -32,7 +32,7 @@ use rdkafka::producer::{
 use rdkafka::util::get_rdkafka_version;
 use rdkafka::{ClientConfig, ClientContext, Message as _, Offset, TopicPartitionList};
 
-/// Limit of each request, and of the delivery of a message.
+/// Limit of each request, and of the delivery of a record.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long new topics may be without leaders.
@@ -53,7 +53,7 @@ const VERSION_WITH_FETCH_BACKOFF: i32 = 0x0202_0000;
 pub struct Kafka {
     /// The settings that all clients share.
     config: ClientConfig,
-    messages: Messages,
+    records: Records,
     replicas: usize,
     admin: AdminClient<DefaultClientContext>,
     /// Topics whose creation the brokers have not refused.
@@ -74,16 +74,16 @@ impl Kafka {
             .set("socket.nagle.disable", "true")
             // A client that outlives the run must not bring its topics back.
             .set("allow.auto.create.topics", "false")
-            // Connects to all brokers at once, and not at the first message for each.
+            // Connects to all brokers at once, and not at the first record for each.
             .set("enable.sparse.connections", "false");
         apply_profile(profile, &mut config)?;
         let admin: AdminClient<DefaultClientContext> =
-            with_settings(config.clone(), &scenario.messages)?.create()?;
+            with_settings(config.clone(), &scenario.records)?.create()?;
         let answer = admin.inner().fetch_metadata(None, TIMEOUT);
         answer.with_context(|| format!("no Kafka broker answers at {servers}"))?;
         Ok(Self {
             config,
-            messages: scenario.messages.clone(),
+            records: scenario.records.clone(),
             replicas: scenario.broker.count.min(REPLICAS_MAX),
             admin,
             created: Mailbox::default(),
@@ -99,7 +99,7 @@ impl Kafka {
         configs.extend(retention_ms.as_deref().map(|ms| ("retention.ms", ms)));
         configs.extend(retention_bytes.as_deref().map(|bytes| ("retention.bytes", bytes)));
         configs.extend(plan.pool.as_deref().map(|pool| ("pool", pool)));
-        if self.messages.level.is_durable() {
+        if self.records.level.is_durable() {
             configs.push(("flush.messages", "1"));
         }
         let options = AdminOptions::new().operation_timeout(Some(TIMEOUT));
@@ -161,7 +161,7 @@ impl Kafka {
             config.set("queued.max.messages.kbytes", "1048576");
             config.set("queued.min.messages", "10000000");
         }
-        let consumer: BaseConsumer = with_settings(config, &self.messages)?.create()?;
+        let consumer: BaseConsumer = with_settings(config, &self.records)?.create()?;
         consumer.fetch_metadata(None, TIMEOUT)?;
         Ok(consumer)
     }
@@ -170,31 +170,31 @@ impl Kafka {
     fn sender(&self, plan: &TopicPlan) -> Result<ThreadedProducer<Reports>> {
         let mut config = self.config.clone();
         config
-            .set("linger.ms", (self.messages.linger_us as f64 / 1e3).to_string())
-            .set("compression.type", self.messages.compression.to_string())
+            .set("linger.ms", (self.records.linger_us as f64 / 1e3).to_string())
+            .set("compression.type", self.records.compression.to_string())
             .set("message.timeout.ms", TIMEOUT.as_millis().to_string())
             // The partitioner of Kafka's Java client and of Corelog's.
             .set("partitioner", "murmur2_random");
-        match self.messages.level.is_quorum() {
+        match self.records.level.is_quorum() {
             true => config.set("acks", "all").set("enable.idempotence", "true"),
-            // Idempotence needs `acks=all`. Without it, a retry could store a message twice.
+            // Idempotence needs `acks=all`. Without it, a retry could store a record twice.
             false => config.set("acks", "1").set("retries", "0"),
         };
         let producer: ThreadedProducer<Reports> =
-            with_settings(config, &self.messages)?.create_with_context(Reports::default())?;
+            with_settings(config, &self.records)?.create_with_context(Reports::default())?;
         producer.client().fetch_metadata(None, TIMEOUT)?;
         // The client asks for its producer id in the background. Only a delivery shows that it has one.
         let topic = warm_up_topic(plan);
         let record = BaseRecord::<[u8], [u8], _>::with_opaque_to(&topic, 0);
         producer.send(record).map_err(|(error, _)| error)?;
-        producer.flush(2 * TIMEOUT).context("a first message gets no answer")?;
+        producer.flush(2 * TIMEOUT).context("a first record gets no answer")?;
         Ok(producer)
     }
 }
 
 /// Lets the scenario's settings replace the bench's. Each kind of client ignores those of the other kind.
-fn with_settings(mut config: ClientConfig, messages: &Messages) -> Result<ClientConfig> {
-    for (name, value) in messages.client_settings() {
+fn with_settings(mut config: ClientConfig, records: &Records) -> Result<ClientConfig> {
+    for (name, value) in records.client_settings() {
         // The report describes these, and librdkafka has two names for each.
         let option = match name {
             "acks" | "request.required.acks" => Some("--durability"),
@@ -214,7 +214,7 @@ fn with_settings(mut config: ClientConfig, messages: &Messages) -> Result<Client
     Ok(config)
 }
 
-/// A topic for the first message of each producer, which is not part of the run.
+/// A topic for the first record of each producer, which is not part of the run.
 fn warm_up_topic(plan: &TopicPlan) -> String {
     format!("{}-warm-up", plan.prefix)
 }
@@ -242,7 +242,7 @@ fn apply_profile(profile: &Profile, config: &mut ClientConfig) -> Result<()> {
 
 impl Driver for Kafka {
     fn about(&self) -> About {
-        let level = self.messages.level;
+        let level = self.records.level;
         let acks = if level.is_quorum() { "acks=all" } else { "acks=1" };
         let flush = match level.is_durable() {
             true => "flush.messages=1",
@@ -260,7 +260,7 @@ impl Driver for Kafka {
         self.create_topics(&names, plan)?;
         self.create_topics(&[warm_up_topic(plan)], &TopicPlan { partitions: 1, ..plan.clone() })?;
         self.wait_for_leaders(&format!("{}-", plan.prefix), names.len() + 1)?;
-        let senders = (0..self.messages.clients()).map(|_| self.sender(plan));
+        let senders = (0..self.records.clients()).map(|_| self.sender(plan));
         let senders = senders.collect::<Result<Vec<_>>>()?;
         self.senders.lock().unwrap_or_else(PoisonError::into_inner).extend(senders);
         self.plan.set(plan.clone()).map_err(|_| anyhow!("topics are created once"))
@@ -366,16 +366,16 @@ struct Sender {
 }
 
 impl Producer for Sender {
-    fn send(&mut self, message: &Message<'_>) -> Result<(), Failure> {
-        let topic = &self.names[message.topic as usize];
+    fn send(&mut self, outgoing: &Outgoing<'_>) -> Result<(), Failure> {
+        let topic = &self.names[outgoing.topic as usize];
         let mut record =
-            BaseRecord::with_opaque_to(topic, tag_of(message.id) as usize).payload(message.value);
-        record.key = message.key;
-        record.partition = message.partition.map(|partition| partition as i32);
+            BaseRecord::with_opaque_to(topic, tag_of(outgoing.id) as usize).payload(outgoing.value);
+        record.key = outgoing.key;
+        record.partition = outgoing.partition.map(|partition| partition as i32);
         loop {
             match self.producer.send(record) {
                 Ok(()) => return Ok(()),
-                // Room comes with the next deliveries, or when messages time out.
+                // Room comes with the next deliveries, or when records time out.
                 Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), refused)) => {
                     record = refused;
                     std::thread::sleep(Duration::from_micros(200));
@@ -402,13 +402,13 @@ impl Reader for Receiver {
             self.consumer.assign(&partitions)?;
         }
         // The records of one poll get the time of the first call of `take`, so all must have arrived before it.
-        let mut messages = Vec::new();
-        while messages.len() < READ_MAX {
+        let mut records = Vec::new();
+        while records.len() < READ_MAX {
             let Some(message) = self.consumer.poll(timeout).transpose()? else { break };
-            messages.push(message);
+            records.push(message);
             timeout = Duration::ZERO;
         }
-        for message in &messages {
+        for message in &records {
             let topic = self.numbers.get(message.topic());
             take(Record {
                 topic: *topic.with_context(|| format!("{} was not assigned", message.topic()))?,

@@ -10,7 +10,7 @@ use async_nats::jetstream::consumer::pull;
 use async_nats::jetstream::{self, Context, stream};
 use async_nats::{Client, HeaderMap};
 use corelog_rig::drivers::{
-    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
+    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Outgoing, Producer, Reader, Record,
     TopicPlan,
 };
 use corelog_rig::history::Partition;
@@ -22,7 +22,7 @@ use super::order::Order;
 
 const KEY: &str = "key";
 
-/// Messages that the reader's tasks fetch ahead.
+/// Records that the reader's tasks fetch ahead.
 const READY_MAX: usize = 10_000;
 
 pub struct Nats {
@@ -119,8 +119,8 @@ struct Line {
 }
 
 impl Producer for Line {
-    fn send(&mut self, message: &Message<'_>) -> Result<(), Failure> {
-        self.orders.send(Order::new(message, &self.plan)).map_err(|_| Order::disconnected())
+    fn send(&mut self, outgoing: &Outgoing<'_>) -> Result<(), Failure> {
+        self.orders.send(Order::new(outgoing, &self.plan)).map_err(|_| Order::disconnected())
     }
 }
 

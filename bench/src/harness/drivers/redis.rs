@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use corelog_rig::drivers::{
-    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Message, Producer, Reader, Record,
+    About, Acknowledged, Deliveries, Delivery, Driver, Failure, Outgoing, Producer, Reader, Record,
     TopicPlan,
 };
 use corelog_rig::history::Partition;
@@ -45,7 +45,7 @@ pub fn setting(connection: &mut Connection, name: &str) -> RedisResult<String> {
     Ok(pair.into_iter().nth(1).unwrap_or_default())
 }
 
-/// The durability of an acknowledged message with the server's settings.
+/// The durability of an acknowledged record with the server's settings.
 fn durability(connection: &mut Connection) -> RedisResult<String> {
     let (appends, flushes) =
         (setting(connection, "appendonly")?, setting(connection, "appendfsync")?);
@@ -95,12 +95,12 @@ struct Line {
 }
 
 impl Producer for Line {
-    fn send(&mut self, message: &Message<'_>) -> Result<(), Failure> {
-        self.orders.send(Order::new(message, &self.plan)).map_err(|_| Order::disconnected())
+    fn send(&mut self, outgoing: &Outgoing<'_>) -> Result<(), Failure> {
+        self.orders.send(Order::new(outgoing, &self.plan)).map_err(|_| Order::disconnected())
     }
 }
 
-/// Sends until the producer is dropped. If the connection breaks, the outcome of messages in flight is unknown.
+/// Sends until the producer is dropped. If the connection breaks, the outcome of records in flight is unknown.
 fn pipelines(mut connection: Connection, orders: &Receiver<Order>, deliveries: &Deliveries) {
     while let Ok(first) = orders.recv() {
         let mut batch = vec![first];
@@ -129,7 +129,7 @@ fn pipelines(mut connection: Connection, orders: &Receiver<Order>, deliveries: &
             break;
         }
     }
-    // Later messages fail.
+    // Later records fail.
     while let Ok(order) = orders.recv() {
         let result = Err(Order::disconnected());
         let at = deliveries.clock.now();

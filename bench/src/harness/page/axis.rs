@@ -51,7 +51,7 @@ impl Axis {
         };
         let nines = nines.max(1);
         Self {
-            label: "share of messages",
+            label: "share of records",
             scale: Scale::Linear,
             low: 0.0,
             high: f64::from(nines),

@@ -192,14 +192,14 @@ fn percentiles(outcome: &Outcome) -> Chart {
     let lines: Vec<Line> = lines.into_iter().flatten().collect();
     Chart {
         title: "Percentiles".into(),
-        note: "Time within which 90 %, 99 %, 99.9 % of the messages were answered.".into(),
+        note: "Time within which 90 %, 99 %, 99.9 % of the records were answered.".into(),
         x: Axis::quantiles(most),
         y: time_axis(&lines),
         lines,
     }
 }
 
-/// The percentiles of several brokers in one chart. `count`: messages of the longest curve.
+/// The percentiles of several brokers in one chart. `count`: records of the longest curve.
 pub fn percentiles_of_sides<'a>(
     time_name: &str,
     count: u64,
@@ -219,13 +219,13 @@ pub fn percentiles_of_sides<'a>(
     }
 }
 
-/// Nines of the highest percentile that so many messages have.
+/// Nines of the highest percentile that so many records have.
 fn nines_max(count: u64) -> u32 {
     (count.max(10) as f64).log10().ceil() as u32
 }
 
 fn percentile_points(curve: &[(f64, u64)], nines_max: u32) -> Vec<(f64, f64)> {
-    // The slowest message is at the right end.
+    // The slowest record is at the right end.
     let across = |at: f64| if at < 1.0 { nines(at) } else { f64::from(nines_max) };
     curve.iter().map(|(at, nanos)| (across(*at), *nanos as f64)).collect()
 }
@@ -246,7 +246,7 @@ fn over_time(outcome: &Outcome) -> Chart {
     ];
     Chart {
         title: title.into(),
-        note: "By the time at which a message was meant to be sent.".into(),
+        note: "By the time at which a record was meant to be sent.".into(),
         x: Axis::linear("seconds", last_second(outcome.complete_intervals()), |value| {
             format!("{value}")
         }),
@@ -271,7 +271,7 @@ fn rates(outcome: &Outcome) -> Chart {
     }
     Chart {
         title: "Throughput over time".into(),
-        note: "Messages that the schedule wanted sent, and acknowledged ones.".into(),
+        note: "Records that the schedule wanted sent, and acknowledged ones.".into(),
         x: Axis::linear("seconds", last_second(outcome.complete_intervals()), |value| {
             format!("{value}")
         }),

@@ -16,8 +16,8 @@ pub fn render(stages: &[Stages]) -> String {
     let mut svg = String::new();
     for (row, of) in stages.iter().enumerate() {
         let top = row as f64 * ROW;
-        let (mean, count) = (show(of.service_mean_ns as u64), thousands(of.messages as f64));
-        let text = format!("{}: mean {mean} of {count} messages", of.core);
+        let (mean, count) = (show(of.service_mean_ns as u64), thousands(of.records as f64));
+        let text = format!("{}: mean {mean} of {count} records", of.core);
         svg += &label(0.0, top + 12.0, "start", &text);
         let mut at = 0.0;
         for (color, stage) in of.stages.iter().enumerate() {

@@ -46,11 +46,11 @@ pub fn parse(text: &str, folder: &Path, has_pace: bool) -> Result<Scenario> {
 }
 
 fn read_producers(keys: &mut Keys, scenario: &mut Scenario) -> Result<()> {
-    let messages = &mut scenario.messages;
-    messages.bytes = keys.required("messageSize", HEAD_BYTES..=900_000)?;
-    messages.producers = keys.required("producersPerTopic", 1..=1_000)?;
-    messages.connections = messages.producers;
-    messages.keys = match keys.text("keyDistributor").as_deref() {
+    let records = &mut scenario.records;
+    records.bytes = keys.required("messageSize", HEAD_BYTES..=900_000)?;
+    records.producers = keys.required("producersPerTopic", 1..=1_000)?;
+    records.connections = records.producers;
+    records.keys = match keys.text("keyDistributor").as_deref() {
         None | Some("NO_KEY") => 0,
         Some("KEY_ROUND_ROBIN" | "RANDOM_NANO") => 10_000,
         Some(other) => {
@@ -66,7 +66,7 @@ fn read_payload(keys: &mut Keys, scenario: &mut Scenario, folder: &Path) -> Resu
     let variants = keys.optional("randomizedPayloadPoolSize", 1..=u32::MAX)?.unwrap_or(1);
 
     if keys.optional("useRandomizedPayloads", false..=true)? == Some(true) {
-        scenario.messages.payload = Some(Payload::Mixed { random_share, variants });
+        scenario.records.payload = Some(Payload::Mixed { random_share, variants });
     } else if let Some(file) = file {
         // Such a path starts at the root of OpenMessaging's repository, one folder above the workloads.
         let mut paths =
@@ -74,7 +74,7 @@ fn read_payload(keys: &mut Keys, scenario: &mut Scenario, folder: &Path) -> Resu
         let path = paths.find_map(|path| path.canonicalize().ok()).with_context(|| {
             format!("`payloadFile` {file} is not here, beside the workload, or one folder above it")
         })?;
-        scenario.messages.payload = Some(Payload::File { file: path.display().to_string() });
+        scenario.records.payload = Some(Payload::File { file: path.display().to_string() });
     }
     load_payload(scenario, |file| Ok(std::fs::read(file)?))
 }
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(scenario.schedule, Plan::Constant { per_second: 700.0 });
         assert_eq!((scenario.seconds, scenario.partitions().len()), (180.0, 21));
         assert_eq!(
-            (scenario.messages.clients(), scenario.readers.shared.unwrap().readers()),
+            (scenario.records.clients(), scenario.readers.shared.unwrap().readers()),
             (5, 2)
         );
         assert_eq!((scenario.payload.len(), &scenario.payload[250..400]), (2_000, &[0; 150][..]));

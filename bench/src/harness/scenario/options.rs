@@ -22,13 +22,13 @@ const WARM_UP_SECONDS_MAX: f64 = 3.0;
 #[derive(Args, Default, PartialEq)]
 #[command(next_help_heading = "Load")]
 pub struct LoadOptions {
-    /// Messages per second of all producers together, at equal intervals (default: 1000)
+    /// Records per second of all producers together, at equal intervals (default: 1000)
     #[arg(long, value_name = "N")]
     rate: Option<f64>,
-    /// In place of a rate, keep so many messages unanswered. This measures throughput, but no latency
+    /// In place of a rate, keep so many records unanswered. This measures throughput, but no latency
     #[arg(long, value_name = "N", conflicts_with = "rate")]
     in_flight: Option<u32>,
-    /// Length of a message's value, such as 200 or 1KiB (default: 100)
+    /// Length of a record's value, such as 200 or 1KiB (default: 100)
     #[arg(long)]
     size: Option<ByteSize>,
     /// Fill the values from this file, behind 24 bytes that identify them. --size is then its mean line, or all of a binary file
@@ -61,13 +61,13 @@ pub struct LoadOptions {
     /// Threads that send, each with at least one producer. As many consumers divide the partitions (default: 1)
     #[arg(long, value_name = "N")]
     threads: Option<u32>,
-    /// Distinct keys of each producer (default: messages have no key)
+    /// Distinct keys of each producer (default: records have no key)
     #[arg(long, value_name = "N")]
     keys: Option<u64>,
-    /// Consumers that each read every message (default: 1)
+    /// Consumers that each read every record (default: 1)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     consumers: Option<u32>,
-    /// Time that a consumer spends on each message, such as 2ms (default: 0s)
+    /// Time that a consumer spends on each record, such as 2ms (default: 0s)
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     consumer_work: Option<Duration>,
     /// quorum_durable, quorum_memory, leader_durable or leader_memory (default: quorum_durable)
@@ -125,14 +125,13 @@ impl LoadOptions {
         self.replace_keys(&mut scenario);
 
         // A mixed payload depends on the size. The file of a named scenario was read with it.
-        if self.payload.is_some()
-            || matches!(scenario.messages.payload, Some(Payload::Mixed { .. }))
+        if self.payload.is_some() || matches!(scenario.records.payload, Some(Payload::Mixed { .. }))
         {
             load_payload(&mut scenario, |file| Ok(std::fs::read(file)?))?;
         }
         if self.payload.is_some() && self.size.is_none() {
             let lines = str::from_utf8(&scenario.payload).map_or(1, |text| text.lines().count());
-            scenario.messages.bytes = (scenario.payload.len() / lines).max(HEAD_BYTES);
+            scenario.records.bytes = (scenario.payload.len() / lines).max(HEAD_BYTES);
         }
 
         // The texts of a named scenario describe another load.
@@ -142,27 +141,26 @@ impl LoadOptions {
     }
 
     fn replace_keys(&self, scenario: &mut Scenario) {
-        let Scenario { schedule, warm_up_seconds, messages, topics, readers, broker, .. } =
-            scenario;
+        let Scenario { schedule, warm_up_seconds, records, topics, readers, broker, .. } = scenario;
         replace(schedule, self.rate.map(|per_second| Plan::Constant { per_second }));
         replace(schedule, self.in_flight.map(|in_flight| Plan::Closed { in_flight }));
         replace(warm_up_seconds, self.warm_up.map(|time| time.as_secs_f64()));
 
-        replace(&mut messages.bytes, self.size.map(|size| size.as_u64() as usize));
+        replace(&mut records.bytes, self.size.map(|size| size.as_u64() as usize));
         replace(
-            &mut messages.payload,
+            &mut records.payload,
             self.payload.clone().map(|file| Some(Payload::File { file })),
         );
-        replace(&mut messages.compression, self.compression);
-        messages
+        replace(&mut records.compression, self.compression);
+        records
             .client
             .extend(self.client.iter().map(|(name, value)| (name.clone(), value.as_str().into())));
-        replace(&mut messages.threads, self.threads);
-        messages.producers = messages.producers.max(messages.threads);
-        replace(&mut messages.producers, self.producers);
-        replace(&mut messages.keys, self.keys);
-        replace(&mut messages.level, self.durability);
-        replace(&mut messages.linger_us, self.linger.map(|time| time.as_micros() as u64));
+        replace(&mut records.threads, self.threads);
+        records.producers = records.producers.max(records.threads);
+        replace(&mut records.producers, self.producers);
+        replace(&mut records.keys, self.keys);
+        replace(&mut records.level, self.durability);
+        replace(&mut records.linger_us, self.linger.map(|time| time.as_micros() as u64));
 
         replace(&mut topics.count, self.topics);
         replace(&mut topics.partitions, self.partitions);
@@ -221,6 +219,6 @@ fn title(scenario: &Scenario, pace: &str) -> String {
         1 => "1 partition".into(),
         count => format!("{} partitions", thousands(count as f64)),
     };
-    let bytes = thousands(scenario.messages.bytes as f64);
-    format!("Messages of {bytes} bytes, {pace}, to {partitions}")
+    let bytes = thousands(scenario.records.bytes as f64);
+    format!("Records of {bytes} bytes, {pace}, to {partitions}")
 }

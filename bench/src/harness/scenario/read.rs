@@ -50,11 +50,11 @@ pub fn load_files(scenario: &mut Scenario, open: impl Fn(&str) -> Result<Vec<u8>
 }
 
 pub fn load_payload(scenario: &mut Scenario, open: impl Fn(&str) -> Result<Vec<u8>>) -> Result<()> {
-    let payload = match &scenario.messages.payload {
+    let payload = match &scenario.records.payload {
         None => return Ok(()),
         Some(Payload::File { file }) => open(file).with_context(|| format!("payload {file}"))?,
         &Some(Payload::Mixed { random_share, variants }) => {
-            mixed_values(scenario.messages.bytes, random_share, variants)?
+            mixed_values(scenario.records.bytes, random_share, variants)?
         }
     };
     ensure!(!payload.is_empty(), "the payload is empty");
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_key_that_does_not_exist_is_named_with_those_that_do() {
-        let text = error("[schedule]\nkind = 'constant'\nper_second = 1\n[messages]\nbites = 9\n");
+        let text = error("[schedule]\nkind = 'constant'\nper_second = 1\n[records]\nbites = 9\n");
         assert!(text.contains("unknown field `bites`") && text.contains("`bytes`"), "{text}");
         let text = error("[schedule]\nkind = 'constant'\nper_secnd = 1\n");
         assert!(text.contains("per_secnd") || text.contains("per_second"), "{text}");
@@ -120,8 +120,8 @@ mod tests {
     #[test]
     fn a_value_out_of_bounds_is_reported_with_its_key() {
         let mut scenario = read("single-durable").unwrap();
-        scenario.messages.bytes = 3;
+        scenario.records.bytes = 3;
         let error = scenario.check().unwrap_err().to_string();
-        assert_eq!(error, "`messages.bytes` is 3: choose a value from 24 to 900000");
+        assert_eq!(error, "`records.bytes` is 3: choose a value from 24 to 900000");
     }
 }

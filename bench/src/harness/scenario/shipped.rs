@@ -18,7 +18,7 @@ shipped! {
     "fifty-keyed-producers",
     "one-topic",
     "ten-thousand-topics",
-    "large-messages",
+    "large-records",
     "spike",
     "retention-for-hours",
     "month-in-minutes",

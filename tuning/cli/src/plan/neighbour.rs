@@ -121,7 +121,7 @@ impl<'a> Victims<'a> {
         format!(
             "title = \"a quiet producer beside its neighbour, as observed\"\nseconds = 30\nwarm_up_seconds = 3\n\n\
              [schedule]\nkind = \"poisson\"\nper_second = {}\n\n\
-             [messages]\nbytes = {}\n\n\
+             [records]\nbytes = {}\n\n\
              [topics]\npool = {pool:?}\n\n\
              [neighbour]\nper_second = {other_records}\nbytes = {}\nbusy_percent = {busy_percent}\n",
             own.records_in.max(SCENARIO_RECORDS_MIN),

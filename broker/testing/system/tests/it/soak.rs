@@ -177,11 +177,11 @@ fn beside_lasting_clients(
     // About 5 MB in each round seal a segment in each lane.
     let per_second = 1_200.0 / round_time.as_secs_f64();
     let mut scenario = Scenario::new(Plan::Constant { per_second }, f64::INFINITY);
-    scenario.messages.bytes = 4 << 10;
+    scenario.records.bytes = 4 << 10;
     scenario.topics.partitions = 6;
 
     let profile = brokers.add_load_user()?;
-    let driver = Corelog::connect(&brokers.addresses(), &profile, &scenario.messages)?;
+    let driver = Corelog::connect(&brokers.addresses(), &profile, &scenario.records)?;
     let history = History::new(1, &scenario.streams());
     let (_, finished) =
         Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
