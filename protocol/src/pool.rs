@@ -35,7 +35,7 @@ const NAME_BYTES_MAX: usize = 32;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PoolName([u8; NAME_BYTES_MAX]);
 
-/// A text is no [`PoolName`].
+/// The text is not a valid [`PoolName`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the name of a pool has 1 to 32 characters of [a-z0-9_-]")]
 pub struct PoolNameError;

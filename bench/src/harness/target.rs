@@ -163,7 +163,8 @@ impl Cores {
     }
 
     /// The load gets the client cores of the layout. Without any it gets the cores that have no shard.
-    /// If all have one, a load whose topics are in a pool shares the cores of the pools, and the neighbour the others.
+    /// If every core has a shard, the load gets all cores, or only the pools' if its topics are in a pool.
+    /// The neighbour then gets the cores of the ordinary shards.
     fn of_layout(layout: &str, config: &Config, is_in_pool: bool) -> Result<Self> {
         let mut broker = config.cores.clone();
         if broker.is_empty() {

@@ -12,7 +12,7 @@ impl Model {
         self.brokers.get(&broker).map_or(ShardLayout::plain(1), BrokerStatus::layout)
     }
 
-    /// The sets of cores that are leveled apart: the ordinary ones as `None`, and each pool.
+    /// The sets of cores that are balanced separately: the ordinary ones as `None`, and each pool.
     pub(super) fn pools(&self) -> impl Iterator<Item = Option<PoolName>> + use<> {
         self.lanes.values().map(|lane| lane.pool).collect::<BTreeSet<_>>().into_iter()
     }

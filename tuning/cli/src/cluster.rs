@@ -26,7 +26,7 @@ pub struct LoadSource {
 
 #[derive(Deserialize)]
 pub struct Observed {
-    /// Of all brokers. Never empty.
+    /// The shards of all brokers. Never empty.
     pub shards: Vec<Shard>,
 }
 

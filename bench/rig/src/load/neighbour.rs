@@ -37,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Where the neighbour runs.
 pub struct Site<'a> {
     pub address: SocketAddr,
-    /// A new name. The topic is deleted again.
+    /// Name of the topic that the neighbour creates, and deletes after the run.
     pub topic: &'a str,
     /// Cores of the neighbour's clients.
     pub cores: &'a [usize],

@@ -8,7 +8,7 @@ use corelog_rig::schedule::Plan;
 use super::{FLOOR, Report, Round};
 
 pub(super) struct Series<'a> {
-    /// At least two.
+    /// Two or more reports, by rising rate.
     reports: &'a [Report],
     /// Records per second of each report.
     rates: Vec<f64>,

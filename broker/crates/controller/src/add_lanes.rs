@@ -40,8 +40,9 @@ pub(crate) fn replication_factor(state: &State) -> usize {
 /// The operation that gives each shard of the broker a lane to lead, if the broker has got more shards.
 /// Only [`FIRST_LANES_MAX`] ordinary shards of each broker count. Further ones are left to [`for_topic`].
 ///
-/// Nothing is added once there are as many lanes as shards, however the leaders are spread. A broker without replicas is
-/// new or about to be removed, and is left to the operator.
+/// Nothing is added once there are as many lanes as shards, and they reach all counted shards of this broker.
+/// The spread of the leaders does not matter then.
+/// A broker without replicas is new or about to be removed, and is left to the operator.
 pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation> {
     let wanted =
         |record: &BrokerRecord| usize::from(record.layout().ordinary_shards().min(FIRST_LANES_MAX));
@@ -159,7 +160,7 @@ fn has_replicas(state: &State, broker: BrokerId) -> bool {
     state.lanes().iter().any(|lane| lane.replica(broker).is_some())
 }
 
-/// The brokers for lanes that cannot wait.
+/// The brokers that get the lanes of a pool or of [`for_topic`]. Unlike [`settled_brokers`], this never waits.
 ///
 /// A single absent broker counts too, since the lanes have quorums without it. Otherwise a topic
 /// that is created during a rolling restart would miss that broker's cores and its rack for good.

@@ -1,4 +1,5 @@
-//! Keeps other work off the shards' cores: programs by systemd's slices, and the kernel's workers by their mask.
+//! The *fence* keeps other work off the shards' cores:
+//! programs by systemd's slices, and the kernel's workers by their mask.
 
 use crate::error::{Error, Result};
 use crate::host::{Host, ids, parse_cores};
@@ -31,7 +32,8 @@ pub fn drop_ins(other_cores: &[usize]) -> [(String, String); 4] {
     })
 }
 
-/// Fails if installed drop-ins keep this process off the shards' cores. It would plan and measure on the others.
+/// Fails if installed drop-ins keep this process off the shards' cores.
+/// The tuner would then plan and measure only on the remaining cores.
 pub fn require_no_fence(host: &Host) -> Result<()> {
     let list = host.tree.field(&format!("etc/{}", drop_in_path("user.slice")), "AllowedCPUs=");
     let allowed = list.and_then(|list| parse_cores(&list)).unwrap_or_default();

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::host::distinct;
 use crate::text::{bandwidth, count};
 
-/// From here on, the median record finds its shard at other work.
+/// On a shard that is this busy, at least half of the records wait behind other work.
 const BUSY_PERCENT_MIN: u8 = 50;
 
 /// A topic within these rates takes a few percent of a core, even without batches.
@@ -106,10 +106,10 @@ impl<'a> Victims<'a> {
         let own = self.rates();
         let broker = self.observed.shards_of(self.shard.broker).map(|shard| shard.per_second);
         let others = Rates::sum(broker).without(own);
-        // The bench's bounds.
+        // The record size must stay within the bounds of the bench.
         let size = |rates: Rates| rates.record_bytes().unwrap_or(100).clamp(24, 900_000);
 
-        // Topics and shards are counted over different intervals, so a small rest is no producer.
+        // Topics and shards are counted over different intervals, so a small remainder is noise.
         let other_records =
             if others.records_in > own.records_in / 10 { others.records_in } else { 0 };
 

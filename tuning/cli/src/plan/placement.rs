@@ -17,7 +17,7 @@ const SMALL_HOST_CORES: usize = 4;
 type Physical<'a> = Vec<&'a Core>;
 
 pub struct Placement {
-    /// At least one *ordinary* shard, and then the shards of the pools.
+    /// The cores of the shards: first at least one *ordinary* shard, outside all pools, then the pools.
     pub shards: Role,
     pooled_count: usize,
     pub interrupts: Role,
