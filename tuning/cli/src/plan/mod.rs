@@ -167,8 +167,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         victims = Victims::find(observed, &arguments.topic)?;
         wishes.keep_pools_of(observed);
     }
-    if victims.is_some() && wishes.pools.is_empty() {
-        wishes.pools.push(Pool { name: "fast".into(), shards: 1 });
+    if victims.is_some() && arguments.wishes.pools.is_empty() {
+        wishes.propose_pool();
     }
     wishes.check_pools()?;
 

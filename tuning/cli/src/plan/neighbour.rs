@@ -26,11 +26,13 @@ pub struct Victims<'a> {
     shard: &'a Shard,
     /// Never empty.
     topics: Vec<&'a Topic>,
+    /// The topics that the operator has named. Some may be on other shards.
+    named: &'a [String],
 }
 
 impl<'a> Victims<'a> {
     /// Returns the victims on the busiest shard that has some. The `named` topics count whatever their load is.
-    pub fn find(observed: &'a Observed, named: &[String]) -> Result<Option<Self>> {
+    pub fn find(observed: &'a Observed, named: &'a [String]) -> Result<Option<Self>> {
         let mut shards: Vec<&Shard> =
             observed.shards.iter().filter(|shard| shard.pool.is_none()).collect();
         shards.sort_by_key(|shard| Reverse(shard.busy_percent));
@@ -51,7 +53,7 @@ impl<'a> Victims<'a> {
                 shard.topics.iter().filter(|topic| named.contains(&topic.name)).collect()
             };
             if !topics.is_empty() {
-                return Ok(Some(Self { observed, shard, topics }));
+                return Ok(Some(Self { observed, shard, topics, named }));
             }
         }
         Ok(None)
@@ -62,13 +64,15 @@ impl<'a> Victims<'a> {
     }
 
     fn includes(&self, topic: &Topic) -> bool {
-        self.topics.iter().any(|victim| victim.name == topic.name)
+        self.named.contains(&topic.name)
+            || self.topics.iter().any(|victim| victim.name == topic.name)
     }
 
     /// Explains the proposal, and how the topics get into the pool.
     pub fn advice(&self, pool: &str) -> String {
         let Shard { broker, shard, busy_percent, topics, .. } = self.shard;
-        let names: Vec<&str> = self.topics.iter().map(|topic| topic.name.as_str()).collect();
+        let names = self.topics.iter().map(|topic| &topic.name).chain(self.named);
+        let names = distinct(names.map(String::as_str));
         let mut advice = format!(
             "The pool {pool} is proposed for {}: {} records/s on shard {shard} of broker {broker}, \
              which is {busy_percent} % busy.",
@@ -104,8 +108,9 @@ impl<'a> Victims<'a> {
     /// A scenario of the bench, in which the victims' producer works beside the other load of its broker.
     pub(super) fn scenario(&self, inputs: &Inputs<'_>, pool: &str) -> String {
         let own = self.rates();
-        let broker = self.observed.shards_of(self.shard.broker).map(|shard| shard.per_second);
-        let others = Rates::sum(broker).without(own);
+        let ordinary =
+            self.observed.shards_of(self.shard.broker).filter(|shard| shard.pool.is_none());
+        let others = Rates::sum(ordinary.map(|shard| shard.per_second)).without(own);
         // The record size must stay within the bounds of the bench.
         let size = |rates: Rates| rates.record_bytes().unwrap_or(100).clamp(24, 900_000);
 

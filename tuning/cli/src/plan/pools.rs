@@ -39,6 +39,17 @@ impl Wishes {
         Ok(())
     }
 
+    /// Puts a new pool with one core first. An existing pool will not do, since it may isolate a busy topic.
+    pub(super) fn propose_pool(&mut self) {
+        let mut name = "fast".to_owned();
+        let mut number = 1;
+        while self.pools.iter().any(|pool| pool.name == name) {
+            number += 1;
+            name = format!("fast-{number}");
+        }
+        self.pools.insert(0, Pool { name, shards: 1 });
+    }
+
     /// Adds the pools of a running cluster, whose topics would otherwise lose their cores.
     pub(super) fn keep_pools_of(&mut self, observed: &Observed) {
         for shard in &observed.shards {
