@@ -37,7 +37,8 @@ pub enum AdmissionWait {
     FormerRuns,
     NoMetadataQuorum,
     NoLaneQuorum,
-    /// The same, and the bucket may have records that the other replicas lack. No loss is accepted then.
+    /// A lane has no quorum, and the bucket may have records that its other replicas lack.
+    /// `--accept-lost-files` has no effect then.
     BucketMayHaveMore,
     /// Only the controller leader knows whether anything is in the way.
     Pending,

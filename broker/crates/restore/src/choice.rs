@@ -28,7 +28,7 @@ pub struct Chosen {
     pub lanes: Vec<LaneRestore>,
     /// The newest point of the bucket, whichever was chosen.
     pub newest: PointId,
-    /// The later points that the request means too, and that are unusable. The newest comes first.
+    /// The later points that match the request but are unusable, the newest first.
     pub passed_over: Vec<(PointId, BucketError)>,
 }
 

@@ -6,7 +6,7 @@ use corelog_history::inspection::Defect;
 use corelog_history::point::PointId;
 use corelog_protocol::ids::PartitionId;
 
-/// Defects that a text for the terminal names, and ranges of each.
+/// Limit for the terminal: of the listed defects, and of the lost ranges listed for each.
 pub const DEFECTS_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -13,7 +13,7 @@ use corelog_protocol::message::{CleanupPolicy, is_state_topic};
 
 /// Offsets in one batch of a gap. A round number leaves the old end readable in the new offsets.
 const BATCH_OFFSETS: u32 = 1_000_000_000;
-/// The same before cluster version 4: release 0.4.0 reads no longer batch.
+/// The same before cluster version 4: release 0.4.0 cannot read a batch with a billion offsets.
 const OLD_BATCH_OFFSETS: u32 = 1_000_000;
 const BATCHES_MAX: u64 = 16;
 

@@ -5,7 +5,8 @@
 //!
 //! - Each transactional id fences its producer, which could otherwise commit the half of a transaction that the point has.
 //! - Each group loses its members, which could otherwise commit offsets that new records will get.
-//! - A committed offset at or behind its partition's end moves to the first new record. The lanes do not end at the same instant.
+//! - A committed offset at or past its partition's end moves to the first new record.
+//!   The lanes do not end at the same instant.
 //!
 //! A queue needs nothing: its state lies in the lane of its records.
 

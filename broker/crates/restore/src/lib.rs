@@ -52,7 +52,7 @@ pub struct Request {
     pub mode: Mode,
     /// Restores all that is intact, from the newest usable point. Otherwise any loss fails the restore, before its claim.
     pub accepts_loss: bool,
-    /// Leaves no gaps. A read-only restore never does, since the clients of the old cluster do not come to it.
+    /// Leaves no gaps. A read-only restore never has gaps, since the clients of the old cluster do not come to it.
     pub reuses_offsets: bool,
     /// The new cluster, and its only broker. That broker has the number 1, and its metadata in directory 0.
     pub cluster: ClusterId,
@@ -214,7 +214,8 @@ pub async fn restore(
     let chosen = choose(bucket, request).await?;
     let restored = copy_point(bucket, request, chosen, Some(generation), output).await?;
 
-    // The operator has accepted lasting losses, and no passing fault of the store.
+    // A loss that the trial did not find may be a passing fault of the store. The operator has
+    // accepted only lasting losses.
     let is_known = |defect: &Defect| {
         trial
             .defects

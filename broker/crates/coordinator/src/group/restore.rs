@@ -14,7 +14,8 @@ use super::{Context, Coordinator, GroupSettings, Journal, Record, WorkBudget};
 
 impl Coordinator {
     /// Removes all members, and moves each offset that has reached its partition's end to the first new record.
-    /// `gap_of` gives these two offsets, if they are known. Returns the number of offsets that were beyond the end.
+    /// `gap_of` gives the range from that end to the first new record, if the end is known.
+    /// Returns the number of offsets that were beyond the end.
     ///
     /// The groups count as used at `now`, so that the time since the point expires no offsets.
     pub fn mend_restored(

@@ -102,8 +102,8 @@ impl Recovery {
         Some(&record.url)
     }
 
-    /// Compares the survivors with the newest usable point in their bucket, and says that they have all of it.
-    /// `None` if the cluster had no bucket.
+    /// Compares the survivors with the newest usable point in their bucket.
+    /// Returns a sentence for the operator if they lack nothing, or `None` if the cluster had no bucket.
     ///
     /// # Errors
     /// The bucket has records that the survivors lack, or that cannot be ruled out.
@@ -178,7 +178,8 @@ impl Recovery {
             survivor.survey.write(&survivor.holder.join(SURVEY_FILE))?;
         }
 
-        // From here on the directories cannot return to the old cluster, whose logs lack the new batches.
+        // This file makes a broker refuse to start, so it is written before any lane changes. A lane
+        // with the new batches must never rejoin the old cluster, whose logs lack them.
         for Survivor { holder, .. } in self.survivors.iter() {
             write_durably(&holder.join(UNFINISHED_FILE), &self.plan.metadata().image()).map_err(
                 |error| StartError::directory(holder, "write the new metadata to", error),
@@ -212,8 +213,8 @@ struct Role {
     number: u32,
 }
 
-/// Gives the locked directories of one broker their role, wherever its metadata has come from. `holder` is the directory
-/// for the metadata, and `old` the broker's identity so far.
+/// Gives the locked directories of one broker their role. `holder` is the directory for the metadata,
+/// and must already have the new image in [`UNFINISHED_FILE`]. `old` is the broker's identity so far.
 fn convert(paths: &[PathBuf], holder: &Path, old: Identity, role: &Role) -> Result<(), StartError> {
     let failed = |error| StartError::directory(holder, "write the new metadata to", error);
     let unfinished = holder.join(UNFINISHED_FILE);

@@ -84,7 +84,8 @@ impl CheckpointImage {
         for point in &mut self.upkeep.compactions {
             shift(&mut point.time_max);
             if let Tombstones::InGrace { since, .. } = &mut point.tombstones {
-                // A jump back may end an error that was taken for downtime. It must not shorten the grace.
+                // A jump back may undo a jump forward that counted as downtime, and so shifted
+                // nothing. Shifting `since` back would then shorten the grace period.
                 *since = since.saturating_add(jump_ms.max(0)).min(new_time);
             }
         }

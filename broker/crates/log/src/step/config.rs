@@ -94,7 +94,8 @@ pub struct LogConfig {
     pub accepts_lost_files: bool,
     /// The log has run here before. Without a manifest and without segments it has lost both, and is not new.
     pub must_exist: bool,
-    /// False while the wall clock may be ahead of the other brokers'. No record then goes for its age.
+    /// False while the wall clock may be ahead of the other brokers'. Retention by age and
+    /// compaction by key then wait.
     pub is_clock_confirmed: bool,
     /// `None` if the cluster has no bucket.
     pub bucket: Option<BucketAccess>,

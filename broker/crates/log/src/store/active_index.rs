@@ -1,7 +1,7 @@
 //! The index points of the active segment, in the order of the file and by partition.
 //!
 //! Each partition has a list with the numbers of its points, so that a reader can search them.
-//! All lists share one vector, which the next segment reuses. So an append allocates nothing.
+//! All lists share one vector, which the next segment reuses. So an append rarely allocates.
 //! A full list moves to the end of that vector, where it gets twice the room.
 
 use corelog_protocol::ids::Lsn;

@@ -86,7 +86,8 @@ impl Log {
     /// Appends the log starts that are due, if there are any. `time`: the lane's time.
     fn append_log_starts(&mut self, io: &mut Io<'_>, time: i64) -> Result<(), AppendError> {
         let Self { retention, common, segments, partitions, tail, .. } = self;
-        // Until a jump back is recorded, the lane's time is that of a clock which no majority confirms.
+        // The lane's time stays ahead of the wall clock until a jump back is recorded. The other
+        // brokers confirm only the wall clock, so retention uses the earlier of the two.
         let time = LaneTime { now: time.min(io.now.wall.0), steps: &tail.upkeep.clock_steps };
         retention.find_expired(common, io, segments, partitions, time);
         let Some(starts) = retention.due(&self.starts) else { return Ok(()) };

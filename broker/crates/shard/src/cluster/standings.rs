@@ -27,6 +27,7 @@ const SEND_EVERY: Nanos = Nanos::from_secs(1);
 const ACCESS_VALID_FOR: Nanos = Nanos::from_secs(5);
 /// Clocks agree if they are at most so many ms apart. Records can expire that much too early.
 const CLOCKS_APART_MS_MAX: i64 = 10_000;
+/// A peer's clock that is further behind suspends the expiry of groups and transactional ids.
 const FAR_BEHIND_MS: i64 = 3_600_000;
 /// A fault must last this long. After an outage of the bucket, the brokers do not recover at the same moment.
 const UNFIT_AFTER: Nanos = Nanos::from_secs(8);

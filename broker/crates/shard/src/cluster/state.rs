@@ -558,8 +558,8 @@ impl Controller {
         let mut others: Vec<BrokerId> =
             state.brokers().map(|broker| broker.id).filter(could_lead).collect();
         let is_avoided = |id: &BrokerId| state.is_draining(*id) || unfit.contains(id);
-        // Such a broker is a candidate only if no other one can take the leadership, and this one has to give it
-        // up.
+        // A draining or unfit broker is a candidate only if no other one can take the leadership,
+        // and this one has to give it up.
         if !is_urgent || !others.iter().all(is_avoided) {
             others.retain(|id| !is_avoided(id));
         }

@@ -24,6 +24,8 @@ struct LocalLane {
     config: LogConfig,
 }
 
+/// Appends the gaps and the journals' changes to the lanes on this host.
+///
 /// A repetition only adds further gaps. The ends of the lanes on other hosts are unknown, so a group's
 /// offsets in them stay. If those are beyond an end, they lie in its gap.
 pub(super) fn mend(survivors: &Survivors, plan: &Plan, gaps: Gaps) -> Result<Mended, StartError> {

@@ -169,7 +169,7 @@ impl Points {
 }
 
 fn is_due(run: &Run<'_, '_>) -> bool {
-    // A restore finds points by their times. Such a broker soon gives up the leadership.
+    // A restore finds points by their times. A broker with a wrong clock soon gives up the leadership.
     if run.cx.fitness.is_clock_wrong {
         return false;
     }
