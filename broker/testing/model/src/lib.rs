@@ -2,6 +2,7 @@
 
 pub mod action;
 mod authority;
+pub mod bucket;
 pub mod cleaning;
 pub mod config;
 pub mod explorations;

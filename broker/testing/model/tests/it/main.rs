@@ -1,5 +1,6 @@
 //! Checks the models exhaustively, and that each planted bug is found.
 
+mod bucket;
 mod cleaning;
 mod planted;
 mod protocol;
