@@ -43,13 +43,15 @@ pub fn run(runner: Runner<'_>, command: &BucketCommand) -> Result<()> {
             })
         }
         BucketCommand::Verify(verify) => runner.change(verify, Failure::from, |bucket| {
-            match (verify.accept_loss, bucket.integrity) {
-                (true, _) => {
-                    "the loss is accepted; records leave the disks after the next inspection".into()
-                }
-                (false, "damaged") => lines(bucket.problems.clone()),
-                (false, _) => "the bucket has every object that the restore points need".into(),
-            }
+            let verdict = match (verify.accept_loss, bucket.integrity) {
+                (true, _) => Some(bucket.summary.clone()),
+                (false, "intact") => Some(
+                    "the bucket has every object that readers and the newest restore point need"
+                        .into(),
+                ),
+                (false, _) => None,
+            };
+            lines(verdict.into_iter().chain(bucket.problems.clone()))
         }),
     }
 }

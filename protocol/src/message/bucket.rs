@@ -72,12 +72,12 @@ impl BucketState {
 /// Result of the last inspection of the bucket. Records leave the disks only while it is intact.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum BucketIntegrity {
-    /// An inspection is due.
+    /// An inspection is due, or the cluster is repairing the bucket.
     #[default]
     Pending,
     /// The bucket has all objects that the cluster needs.
     Intact,
-    /// Objects are missing or corrupt.
+    /// Records are lost, or the cluster's claim is missing.
     Damaged,
 }
 
@@ -102,7 +102,7 @@ pub enum BucketAction {
     /// Takes a restore point.
     #[default]
     Checkpoint,
-    /// Reads all objects that the restore points need.
+    /// Reads all objects that readers and restore points need.
     Verify,
     /// Keeps all restore points and objects, until `Release`.
     Hold,
@@ -112,13 +112,15 @@ pub enum BucketAction {
     Attach,
     /// Stops all writes to the bucket. Records that have left the disks are still read from it.
     Detach,
-    /// Goes on without the objects that the last inspection has missed.
+    /// Goes on without the records that the last inspection has found lost.
     AcceptLoss,
+    /// Searches for the lost records again. The integrity is pending until that has ended.
+    Recheck,
 }
 
 impl BucketAction {
     /// All actions, in the order of their numbers on the wire.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Checkpoint,
         Self::Verify,
         Self::Hold,
@@ -126,6 +128,7 @@ impl BucketAction {
         Self::Attach,
         Self::Detach,
         Self::AcceptLoss,
+        Self::Recheck,
     ];
 }
 
@@ -219,7 +222,7 @@ tables! {
         point_version: u64,
         /// Result of the last inspection.
         integrity: BucketIntegrity,
-        /// The first defects, with their topics and offsets.
+        /// The lost records, the repair in progress, or the earlier restore points that are incomplete.
         finding: String,
         /// End of the last inspection, or the time of the claim.
         inspected_at_ms: i64,
@@ -241,7 +244,7 @@ tables! {
         point_interval_ms: Option<u64>,
         /// `None`: as before, or two days.
         points_kept_ms: Option<u64>,
-        /// Claims the bucket although another copy of this cluster has claimed it last.
+        /// Claims the bucket although another copy of this cluster has claimed it last, or it lacks objects.
         takes_over: bool,
     } where it {
         it.url.len() <= STRING_BYTES_MAX => "bucket operate: length of URL",

@@ -256,6 +256,9 @@ pub enum Bug {
     /// Rule of `check/bucket.rs` (I28): no object is deleted while a lane needs it. Tested by a
     /// named scenario, not by seeds.
     SweepsUnfinishedUpload,
+    /// A repair lists the packs of a cluster that a restore has superseded.
+    /// Rule (I27): eviction changes no answer. Tested by a named scenario, not by seeds.
+    RepairListsForeignPack,
     /// A transactional producer from before a restore can go on with its transaction.
     /// Rule of `check/transactions.rs` (I30): a transaction is whole or absent after a restore.
     /// Tested by a named scenario, not by seeds.
@@ -264,8 +267,12 @@ pub enum Bug {
 
 impl Bug {
     /// Bugs of the bucket and of restores. A named scenario catches each.
-    pub const BUCKET: &[Bug] =
-        &[Bug::UploadsUncommitted, Bug::SweepsUnfinishedUpload, Bug::RestoreKeepsProducer];
+    pub const BUCKET: &[Bug] = &[
+        Bug::UploadsUncommitted,
+        Bug::SweepsUnfinishedUpload,
+        Bug::RepairListsForeignPack,
+        Bug::RestoreKeepsProducer,
+    ];
 
     /// Bugs of consumer groups, caught by the simulator with `--groups`.
     pub const GROUPS: &[Bug] = &[

@@ -8,8 +8,11 @@
 //! ```
 //! The record has no credentials. `shard/src/cluster/bucket/` does the work that it calls for.
 
-use corelog_base::codec::{fields, read_optional, variants, write_optional};
+use corelog_base::codec::{
+    DecodeError, Reader, Variants, Writer, fields, read_optional, variants, write_optional,
+};
 use corelog_base::io::time::Wall;
+use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_protocol::ids::{ClusterId, LaneId};
 
 /// Longest URL, and longest text of a reason or a finding, in bytes.
@@ -49,7 +52,8 @@ pub struct BucketSettings {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BucketRole {
     /// The brokers probe this URL. `attempt` is the version of the metadata at which that began.
-    Attaching { url: Box<str>, attempt: u64, consent: Consent },
+    /// `settings` hold from the claim on. Before cluster version 4, the record has them already.
+    Attaching { url: Box<str>, attempt: u64, consent: Consent, settings: Option<BucketSettings> },
     /// The cluster uploads, evicts and deletes.
     Owner,
     /// The cluster only reads the records that it has evicted before.
@@ -60,9 +64,9 @@ pub enum BucketRole {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consent {
     None,
-    /// A copy of this cluster, or one that was restored from it, loses the bucket.
+    /// A copy of this cluster, or one that was restored from it, loses the bucket. And the bucket may lack objects.
     TakeOver,
-    /// The cluster's own bucket was emptied, and the lanes give up the records that they have evicted.
+    /// Occurs only in the metadata of release 0.4.0, and allows nothing.
     StartEmpty,
 }
 
@@ -106,15 +110,44 @@ pub enum BucketCondition {
     #[default]
     Unchecked,
     Intact,
-    /// `finding` names the first defects with their topics and offsets. `objects` has the nonces of all, or none if the claim is missing.
-    /// The next inspection reads these objects again.
+    /// The claim is missing if `objects` is empty. Otherwise it has the nonces of the objects with a
+    /// defect, which wait for cluster version 4.
     Damaged {
         finding: Box<str>,
         objects: Vec<u64>,
     },
+    /// From cluster version 4 on.
+    Defective(Defects),
 }
 
-/// A change of the record. An operator asks for `Attach` to `AcceptLoss`. The controller proposes the remaining ones.
+/// Missing or damaged objects. In each *round*, their lanes repair their roots, the cluster takes a
+/// restore point, and an inspection judges the result.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Defects {
+    pub stage: DefectStage,
+    /// For the operator.
+    pub finding: Box<str>,
+    /// The nonces of the objects. Repairs and inspections read these again.
+    pub objects: Vec<u64>,
+    pub lanes: Vec<LaneId>,
+    /// Version of the metadata at which the present round began. 0 between rounds.
+    pub round: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum DefectStage {
+    /// No record is known to be lost.
+    #[default]
+    Repairing,
+    /// The objects are packs with records that exist nowhere else. An operator has to decide.
+    Lost,
+    /// The loss may have changed, so it cannot be accepted before the end of the next round.
+    Rechecking,
+    /// Only restore points before the newest one need the objects. The bucket counts as intact.
+    InEarlierPoints,
+}
+
+/// A change of the record. An operator asks for `Attach` to `GiveUpLost`. The controller proposes the remaining ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BucketChange {
     /// Begins an attachment. If the cluster already owns the bucket at this URL, only the settings change.
@@ -129,8 +162,15 @@ pub enum BucketChange {
     },
     WantPoint,
     WantVerification,
-    /// Goes on without the objects that the last inspection has found missing or damaged.
+    /// Occurs only in the metadata of release 0.4.0.
     AcceptLoss,
+    /// Searches for lost records again.
+    Recheck,
+    /// Goes on without the lost records.
+    GiveUpLost,
+    BeginRound {
+        generation: u64,
+    },
     Attached {
         attempt: u64,
         generation: u64,
@@ -218,7 +258,7 @@ impl BucketRecord {
         !matches!(self.role, BucketRole::ReadOnly { .. })
     }
 
-    /// Whether the cluster's claim is missing, and presumably all its objects.
+    /// Whether the cluster's claim is missing, and the cluster may not write it again by itself.
     pub fn is_emptied(&self) -> bool {
         self.inspections.condition.is_emptied()
     }
@@ -239,7 +279,7 @@ impl BucketRecord {
     }
 
     pub fn may_evict(&self) -> bool {
-        self.is_owner() && self.inspections.condition == BucketCondition::Intact
+        self.is_owner() && self.inspections.condition.is_intact()
     }
 
     /// Whether the bucket may still have bytes that this erasure of a lane removes. A read-only bucket keeps them.
@@ -251,8 +291,18 @@ impl BucketRecord {
     }
 
     /// Returns the record after a change, or `None` if the change does not fit. `version`: that of the metadata with it.
-    pub(crate) fn changed(old: Option<&Self>, change: &BucketChange, version: u64) -> Option<Self> {
+    pub(crate) fn changed(
+        old: Option<&Self>,
+        change: &BucketChange,
+        version: u64,
+        cluster_version: u16,
+    ) -> Option<Self> {
         match (old, change) {
+            (Some(old), BucketChange::Attach { url, settings, takes_over })
+                if cluster_version >= CLUSTER_VERSION_0_5 =>
+            {
+                old.attach_again(url, *settings, *takes_over, version)
+            }
             (_, BucketChange::Attach { url, settings, takes_over }) => {
                 Self::attach(old, url, *settings, *takes_over, version)
             }
@@ -272,7 +322,8 @@ impl BucketRecord {
         version: u64,
     ) -> Option<Self> {
         let consent = if takes_over { Consent::TakeOver } else { Consent::None };
-        let role = BucketRole::Attaching { url: url.into(), attempt: version, consent };
+        let role =
+            BucketRole::Attaching { url: url.into(), attempt: version, consent, settings: None };
         match old {
             _ if !settings.is_valid() || !is_text(url) || url.is_empty() => None,
             // An owner may change its URL only when it is detached, so that the objects can be copied completely.
@@ -291,6 +342,27 @@ impl BucketRecord {
                 inspections: Inspections::default(),
             }),
         }
+    }
+
+    /// As [`Self::attach`], but a failure leaves the settings alone. And an owner without its claim claims anew.
+    fn attach_again(
+        &self,
+        url: &str,
+        wanted: BucketSettings,
+        takes_over: bool,
+        version: u64,
+    ) -> Option<Self> {
+        let mut old = self.clone();
+        if self.is_emptied() && takes_over {
+            old.give_up(DETACHED);
+        }
+
+        let mut record = Self::attach(Some(&old), url, wanted, takes_over, version)?;
+        if let BucketRole::Attaching { settings, .. } = &mut record.role {
+            *settings = Some(wanted);
+            record.settings = self.settings;
+        }
+        Some(record)
     }
 
     /// Returns whether the change fits the record.
@@ -316,12 +388,29 @@ impl BucketRecord {
                 }
                 // A new generation renews the backups, which may have lost objects too.
                 let consent = if self.is_emptied() { Consent::StartEmpty } else { Consent::None };
-                self.role =
-                    BucketRole::Attaching { url: self.url.clone(), attempt: version, consent };
+                self.role = BucketRole::Attaching {
+                    url: self.url.clone(),
+                    attempt: version,
+                    consent,
+                    settings: None,
+                };
+            }
+            BucketChange::Recheck if is_owner => self.inspections.recheck(),
+            BucketChange::GiveUpLost if is_owner => return self.inspections.give_up_lost(),
+            BucketChange::BeginRound { generation }
+                if is_own(generation)
+                    && let BucketCondition::Defective(defects) =
+                        &mut self.inspections.condition
+                    && defects.round == 0 =>
+            {
+                defects.round = version;
             }
             BucketChange::Attached { attempt, generation, founder, time }
                 if let Some((url, _)) = url_of(attempt) =>
             {
+                if let BucketRole::Attaching { settings: Some(settings), .. } = self.role {
+                    self.settings = settings;
+                }
                 self.on_claimed(url, *generation, *founder, *time);
             }
             BucketChange::AttachFailed { attempt, reason } if url_of(attempt).is_some() => {
@@ -368,8 +457,17 @@ impl BucketRecord {
 
     fn on_claimed(&mut self, url: Box<str>, generation: u64, founder: ClusterId, time: Wall) {
         let is_new = self.generation == 0 || self.founder != founder;
-        self.inspections.condition =
-            if is_new { BucketCondition::Intact } else { BucketCondition::Unchecked };
+        match &mut self.inspections.condition {
+            condition if is_new => *condition = BucketCondition::Intact,
+            // A loss stays visible, and only a verification would find corrupt bytes again.
+            BucketCondition::Defective(defects)
+                if defects.stage != DefectStage::InEarlierPoints =>
+            {
+                defects.round = 0;
+                self.inspections.recheck();
+            }
+            condition => *condition = BucketCondition::Unchecked,
+        }
         self.inspections.ended_at = time;
 
         self.points.newest = None;
@@ -393,7 +491,29 @@ impl BucketRecord {
     }
 }
 
+impl Defects {
+    pub fn has_loss(&self) -> bool {
+        matches!(self.stage, DefectStage::Lost | DefectStage::Rechecking)
+    }
+}
+
 impl BucketCondition {
+    /// Whether readers and the newest restore point have all their objects.
+    pub fn is_intact(&self) -> bool {
+        matches!(
+            self,
+            Self::Intact | Self::Defective(Defects { stage: DefectStage::InEarlierPoints, .. })
+        )
+    }
+
+    /// The defects that call for rounds of repairs.
+    pub fn defects(&self) -> Option<&Defects> {
+        match self {
+            Self::Defective(defects) if !self.is_intact() => Some(defects),
+            _ => None,
+        }
+    }
+
     fn is_emptied(&self) -> bool {
         matches!(self, Self::Damaged { objects, .. } if objects.is_empty())
     }
@@ -411,12 +531,40 @@ impl Inspections {
         }
     }
 
+    fn recheck(&mut self) {
+        if let BucketCondition::Defective(defects) = &mut self.condition
+            && defects.has_loss()
+        {
+            defects.stage = DefectStage::Rechecking;
+            defects.round = 0;
+        }
+    }
+
+    /// One more round follows. So a pack that is back by now is listed before any sweep.
+    fn give_up_lost(&mut self) -> bool {
+        let BucketCondition::Defective(defects @ Defects { stage: DefectStage::Lost, .. }) =
+            &mut self.condition
+        else {
+            return false;
+        };
+        defects.stage = DefectStage::Repairing;
+        defects.finding = "an operator has accepted a loss".into();
+        defects.round = 0;
+
+        self.accepted.extend(&defects.objects);
+        self.forget_oldest_accepted();
+        true
+    }
+
+    fn forget_oldest_accepted(&mut self) {
+        let surplus = self.accepted.len().saturating_sub(ACCEPTED_MAX);
+        self.accepted.drain(..surplus);
+    }
+
     fn accept_loss(&mut self) -> bool {
         let BucketCondition::Damaged { objects, .. } = &self.condition else { return false };
         self.accepted.extend(objects);
-
-        let surplus = self.accepted.len().saturating_sub(ACCEPTED_MAX);
-        self.accepted.drain(..surplus);
+        self.forget_oldest_accepted();
         self.condition = BucketCondition::Unchecked;
         true
     }
@@ -432,10 +580,12 @@ fields!(Points { number, attempt, newest(read_optional, write_optional), wanted_
 fields!(StoredPoint { number, time, version });
 fields!(Inspections { condition, ended_at, verify_wanted_at, verified_at, accepted, erased });
 fields!(InspectionResult { condition, ended_at, verified_at, erased });
-variants!(BucketRole {
-    0 => Attaching { url, attempt, consent },
-    1 => Owner,
-    2 => ReadOnly { reason },
+fields!(Defects { stage, finding, objects, lanes, round });
+variants!(DefectStage {
+    0 => Repairing,
+    1 => Lost,
+    2 => Rechecking,
+    3 => InEarlierPoints,
 });
 variants!(Consent {
     0 => None,
@@ -446,6 +596,7 @@ variants!(BucketCondition {
     0 => Unchecked,
     1 => Intact,
     2 => Damaged { finding, objects },
+    3 => Defective(defects),
 });
 variants!(Successor {
     0 => Claim { generation },
@@ -459,6 +610,9 @@ variants!(BucketChange {
     4 => WantPoint,
     5 => WantVerification,
     6 => AcceptLoss,
+    7 => Recheck,
+    8 => GiveUpLost,
+    9 => BeginRound { generation },
     10 => Attached { attempt, generation, founder, time },
     11 => AttachFailed { attempt, reason },
     12 => Superseded { generation, by },
@@ -466,3 +620,43 @@ variants!(BucketChange {
     14 => PointStored { generation, point },
     15 => Inspected { generation, result },
 });
+
+impl Variants for BucketRole {
+    fn tag(&self) -> u8 {
+        match self {
+            Self::Attaching { settings: None, .. } => 0,
+            Self::Owner => 1,
+            Self::ReadOnly { .. } => 2,
+            Self::Attaching { settings: Some(_), .. } => 3,
+        }
+    }
+
+    fn write_fields(&self, writer: &mut Writer) {
+        match self {
+            Self::Attaching { url, attempt, consent, settings } => {
+                writer.put(url);
+                writer.put(attempt);
+                writer.put(consent);
+                if let Some(settings) = settings {
+                    writer.put(settings);
+                }
+            }
+            Self::Owner => {}
+            Self::ReadOnly { reason } => writer.put(reason),
+        }
+    }
+
+    fn read_fields(tag: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        match tag {
+            0 | 3 => Ok(Self::Attaching {
+                url: reader.get()?,
+                attempt: reader.get()?,
+                consent: reader.get()?,
+                settings: if tag == 3 { Some(reader.get()?) } else { None },
+            }),
+            1 => Ok(Self::Owner),
+            2 => Ok(Self::ReadOnly { reason: reader.get()? }),
+            _ => Err(DecodeError),
+        }
+    }
+}

@@ -450,7 +450,8 @@ impl State {
     }
 
     fn change_bucket(&mut self, change: &BucketChange) -> Outcome {
-        let changed = BucketRecord::changed(self.bucket(), change, self.version);
+        let changed =
+            BucketRecord::changed(self.bucket(), change, self.version, self.settings.version);
         let Some(record) = changed else {
             return Outcome::Invalid;
         };

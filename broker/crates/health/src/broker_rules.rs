@@ -211,8 +211,10 @@ fn add_lost_records(round: &mut Round<'_>, partition: PartitionId, first: Offset
     let summary = format!(
         "topic {name}, partition {index}, has lost records in offsets {first} to {last}: no replica can read them"
     );
+    let has_bucket = round.facts.view.state().bucket().is_some();
+    let places = if has_bucket { "disks and the bucket" } else { "disks" };
     let advice = format!(
-        "check the disks, and move consumers on to offset {}; this ends when retention or \
+        "check the {places}, and move consumers on to offset {}; this ends when retention or \
          `corelog topic trim` removes these offsets",
         last.0.saturating_add(1)
     );

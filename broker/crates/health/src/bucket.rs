@@ -3,7 +3,7 @@
 use corelog_base::codec::{fields, read_optional, write_optional};
 use corelog_base::io::time::Wall;
 use corelog_controller::State;
-use corelog_controller::bucket::{BucketCondition, BucketRole};
+use corelog_controller::bucket::{BucketCondition, BucketRole, DefectStage};
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{BucketActivity, BucketIntegrity, BucketState, BucketStatusReply};
 
@@ -117,6 +117,14 @@ pub fn status(state: &State, activity: Option<BucketActivity>, now: Wall) -> Buc
         BucketCondition::Unchecked => (BucketIntegrity::Pending, ""),
         BucketCondition::Intact => (BucketIntegrity::Intact, ""),
         BucketCondition::Damaged { finding, .. } => (BucketIntegrity::Damaged, &**finding),
+        BucketCondition::Defective(defects) => {
+            let integrity = match defects.stage {
+                DefectStage::Repairing | DefectStage::Rechecking => BucketIntegrity::Pending,
+                DefectStage::Lost => BucketIntegrity::Damaged,
+                DefectStage::InEarlierPoints => BucketIntegrity::Intact,
+            };
+            (integrity, &*defects.finding)
+        }
     };
 
     let newest = record.points.newest;

@@ -23,6 +23,13 @@ const POINT_AGE_MS_MIN: u64 = 60_000;
 const FINDING_BYTES_MAX: usize = 280;
 
 const CHECK_BUCKET: &str = "check the bucket, and the network and credentials of that broker";
+const AWAIT_REPAIR: &str = "wait, and do not restore: the cluster rebuilds the objects from the disks \
+    and from other objects; meanwhile find out who deletes or changes them";
+const PUT_BACK_OR_ACCEPT: &str = "find out who deletes or changes its objects; put them back from their \
+    older versions and run `corelog bucket verify`, or give these records up with `corelog bucket \
+    verify --accept-loss`";
+const UPGRADE_TO_REPAIR: &str = "put the objects back from their older versions, or run `corelog \
+    cluster upgrade`, after which the cluster repairs the bucket";
 
 /// Returns the cluster's work on its bucket, if it has one. Runs after the rules about disks.
 pub fn apply(round: &mut Round<'_>) -> Option<BucketActivity> {
@@ -31,6 +38,7 @@ pub fn apply(round: &mut Round<'_>) -> Option<BucketActivity> {
     let mut activity = sum(round);
 
     check_reads(round, &mut activity);
+    check_condition(round, record);
     check_record(round, record);
     if record.is_owner() {
         check_uploads(round, &mut activity);
@@ -74,18 +82,36 @@ fn sum(round: &Round<'_>) -> BucketActivity {
     }
 }
 
+fn check_condition(round: &mut Round<'_>, record: &BucketRecord) {
+    let url = &record.url;
+    let condition = &record.inspections.condition;
+    let (finding, advice) = match (condition, condition.defects()) {
+        (BucketCondition::Damaged { finding, .. }, _) if record.is_emptied() => {
+            let advice = format!(
+                "check the mount or the endpoint, and put the objects back; if they are lost, and no other \
+                 cluster uses the bucket, run `corelog bucket attach {url} --take-over`, which gives up no record"
+            );
+            (finding, advice)
+        }
+        (BucketCondition::Damaged { finding, .. }, _) => (finding, UPGRADE_TO_REPAIR.into()),
+        (_, Some(defects)) if defects.has_loss() => (&defects.finding, PUT_BACK_OR_ACCEPT.into()),
+        (_, Some(defects)) if record.is_owner() => {
+            let summary =
+                format!("the bucket {url} is being repaired: {}", shortened(&defects.finding));
+            return round.add(Condition::BucketFailing, "repair", summary, AWAIT_REPAIR);
+        }
+        _ => return,
+    };
+
+    let summary = format!(
+        "the bucket {url} is damaged, so no record leaves the disks: {}",
+        shortened(finding)
+    );
+    round.add(Condition::BucketDamaged, "", summary, &advice);
+}
+
 fn check_record(round: &mut Round<'_>, record: &BucketRecord) {
     let url = &record.url;
-    if let BucketCondition::Damaged { finding, .. } = &record.inspections.condition {
-        let finding = shortened(finding);
-        let summary =
-            format!("the bucket {url} is damaged, so no record leaves the disks: {finding}");
-        let advice = "find out who deletes or changes its objects; put them back from their older \
-            versions and run `corelog bucket verify`, or give them up with `corelog bucket verify \
-            --accept-loss`";
-        round.add(Condition::BucketDamaged, "", summary, advice);
-    }
-
     // An operator who has detached the bucket wants this state.
     if let BucketRole::ReadOnly { reason } = &record.role
         && !record.is_detached()
@@ -135,7 +161,7 @@ fn check_reads(round: &mut Round<'_>, activity: &mut BucketActivity) {
         );
         let advice = match is_defect {
             true => {
-                "run `corelog bucket verify`, which names the lost objects; readers wait, and skip nothing; \
+                "run `corelog bucket verify`, which repairs the bucket or names the loss; readers wait, and skip nothing; \
                  this finding ends a minute after the last failed read"
             }
             false => CHECK_BUCKET,

@@ -19,6 +19,7 @@ use corelog_base::io::bucket::{
 };
 use corelog_base::io::disk::OpId;
 
+use crate::pack::GIVEN_UP_BYTES;
 use crate::semaphore::{Permit, Semaphore};
 use crate::{ObjectRef, probe};
 
@@ -109,7 +110,7 @@ impl Bucket {
         Self { url: url.into(), ..self.clone() }
     }
 
-    /// A clone whose work goes on without the objects that have these nonces.
+    /// A clone whose work goes on without the packs that have these nonces.
     pub fn without(&self, lost: &[u64]) -> Self {
         Self { lost: lost.into(), ..self.clone() }
     }
@@ -118,8 +119,13 @@ impl Bucket {
         !self.lost.is_empty()
     }
 
-    pub(crate) fn is_lost(&self, object: ObjectRef) -> bool {
-        self.lost.contains(&object.id.nonce)
+    pub(crate) fn lost_count(&self) -> usize {
+        self.lost.len()
+    }
+
+    /// Whether an operator has accepted the loss of this pack.
+    pub fn is_lost(&self, object: ObjectRef) -> bool {
+        object.bytes == GIVEN_UP_BYTES || self.lost.contains(&object.id.nonce)
     }
 
     /// Whether this failure to read an object is a loss that an operator has accepted.

@@ -59,8 +59,8 @@ pub struct Part {
     pub latest: Times,
     pub latest_so_far: Times,
     /// Place of its page, counted from the end of the table.
-    page_position: u32,
-    page_bytes: u32,
+    pub(crate) page_position: u32,
+    pub(crate) page_bytes: u32,
 }
 
 /// The batches of one partition in a catalog.
@@ -240,6 +240,12 @@ impl Catalog {
         self.parts.values().map(|(part, _)| *part)
     }
 
+    /// The offset below which a partition's batches lie in earlier catalogs.
+    pub(crate) fn start_of(&self, partition: PartitionId) -> Offset {
+        let Some((part, page)) = self.parts.get(&partition) else { return Offset(0) };
+        page.extents.first().map_or(part.next, |extent| extent.first)
+    }
+
     pub fn aborted(&self, partition: PartitionId) -> &[AbortedRange] {
         self.parts.get(&partition).map_or(&[], |(_, page)| &page.aborted)
     }
@@ -287,8 +293,9 @@ impl Catalog {
 
         let touching: Vec<_> = ranges.iter().filter(|range| page.overlaps(range)).collect();
         page.aborted.extend(touching);
-        page.aborted.sort_by_key(|range| (range.producer, range.last));
-        page.aborted.dedup();
+        // A repair may have seen only the end of a transaction, so the longest range for a marker stays.
+        page.aborted.sort_by_key(|range| (range.producer, range.last, range.first));
+        page.aborted.dedup_by_key(|range| (range.producer, range.last));
         page.aborted.len() > known_count
     }
 

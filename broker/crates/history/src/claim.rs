@@ -1,15 +1,19 @@
 //! Claims: `claims/<generation>`. Only the cluster of the newest claim may write to the bucket and delete from it.
 //!
-//! A claim is created only if its name is free, so each generation has one owner. Claims are never deleted.
+//! A claim is created only if its name is free, so each generation has one owner. No intact claim is ever deleted.
+//! A store may lose one, so restore points also show who the owner is. `broker/testing/model/BUCKET.md` has the model.
 
 use corelog_base::codec::{DecodeError, fields};
-use corelog_base::io::bucket::BucketError;
+use corelog_base::io::bucket::{BucketError, BucketErrorKind};
+use corelog_base::io::time::Wall;
 use corelog_protocol::ids::ClusterId;
 
-use crate::Bucket;
+use crate::damage::confirmed;
 use crate::names::{decode, encode};
+use crate::point::{self, PointId};
+use crate::{Bucket, last_writer};
 
-const FOLDER: &str = "claims";
+pub(crate) const FOLDER: &str = "claims";
 const CLAIM_TAG: u8 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,6 +25,18 @@ pub struct Claim {
     pub founder: ClusterId,
     /// Tells the claims of one owner apart, so that a repeated attempt recognizes its own.
     pub attempt: u64,
+}
+
+/// The result of an owner's look at its bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Standing {
+    Owner,
+    /// Another cluster has a claim or a point of this generation.
+    Superseded {
+        generation: u64,
+    },
+    /// The claim is missing or damaged, and the bucket shows no successor.
+    Unclaimed,
 }
 
 fields!(Claim { generation, owner, founder, attempt } if |claim| (1..1 << 32).contains(&claim.generation));
@@ -35,6 +51,55 @@ impl Claim {
     pub fn decode(generation: u64, bytes: &[u8]) -> Result<Self, DecodeError> {
         let claim: Self = decode(CLAIM_TAG, generation, bytes)?;
         if claim.generation == generation { Ok(claim) } else { Err(DecodeError) }
+    }
+
+    /// Looks whether the claim still holds. Also returns the newest restore point.
+    ///
+    /// # Errors
+    /// The bucket fails.
+    pub async fn check(&self, bucket: &Bucket) -> Result<(Standing, Option<PointId>), BucketError> {
+        let newest_point = point::list(bucket).await?.last().map(|point| point.id);
+        let generation =
+            newest_generation(bucket).await?.max(newest_point.map_or(0, |id| id.generation));
+        if generation > self.generation {
+            return Ok((Standing::Superseded { generation }, newest_point));
+        }
+
+        let standing = match find(bucket, self.generation).await? {
+            Some(stored) if (stored.owner, stored.founder) == (self.owner, self.founder) => {
+                Standing::Owner
+            }
+            Some(Self { generation, .. }) => Standing::Superseded { generation },
+            None => Standing::Unclaimed,
+        };
+        Ok((standing, newest_point))
+    }
+
+    /// Stores the claim again after [`Standing::Unclaimed`], if the bucket has the cluster's newest
+    /// point, with this number and time, and no object of a successor. Returns whether it has done so.
+    ///
+    /// # Errors
+    /// The bucket fails.
+    pub async fn rewrite(
+        &self,
+        bucket: &Bucket,
+        number: u64,
+        time: Wall,
+    ) -> Result<bool, BucketError> {
+        let id = PointId { generation: self.generation, number };
+        let Some(own) = point::find(bucket, id).await?.filter(|point| point.time == time) else {
+            return Ok(false);
+        };
+        if last_writer(bucket, own.lanes.iter().map(|lane| lane.folder)).await? > self.generation {
+            return Ok(false);
+        }
+
+        // No other cluster takes the free name meanwhile: the point sends it to the next generation.
+        let stored = confirmed(async || read(bucket, self.generation).await).await?;
+        if stored.is_err_and(|error| error.kind == BucketErrorKind::Damaged) {
+            bucket.delete(vec![name(self.generation).into()]).await?;
+        }
+        self.create(bucket).await
     }
 
     /// Stores the claim. Returns false if another cluster has claimed its generation.
@@ -64,13 +129,10 @@ pub async fn newest_generation(bucket: &Bucket) -> Result<u64, BucketError> {
     Ok(listed.iter().filter_map(|object| object.name.parse().ok()).max().unwrap_or(0))
 }
 
-/// `None` if the bucket was never used.
+/// `None` if the claim is missing or damaged.
 ///
 /// # Errors
-/// As [`read`].
-pub async fn newest(bucket: &Bucket) -> Result<Option<Claim>, BucketError> {
-    match newest_generation(bucket).await? {
-        0 => Ok(None),
-        generation => read(bucket, generation).await.map(Some),
-    }
+/// The bucket fails.
+pub async fn find(bucket: &Bucket, generation: u64) -> Result<Option<Claim>, BucketError> {
+    Ok(confirmed(async || read(bucket, generation).await).await?.ok())
 }

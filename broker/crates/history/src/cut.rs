@@ -14,11 +14,15 @@
 //!
 //! One leadership must do all steps. Its commit of the root proves that no other leader had changed a journal meanwhile.
 //! Any message may be lost or repeated. `broker/testing/model/RESTORE.md` has the model.
+//!
+//! From cluster version 4 on, the controller also asks the lanes for their present roots in this way.
 
-use corelog_base::codec::{self, DecodeError, fields, variants};
+use corelog_base::codec::{self, DecodeError, fields, read_optional, variants, write_optional};
+use corelog_base::io::bucket::{BucketError, BucketErrorKind};
 use corelog_protocol::ids::{BrokerId, LaneId};
 
 use crate::point::LanePoint;
+use crate::{LaneFolder, ObjectRef, claim, names};
 
 const FORMAT: u8 = 1;
 
@@ -50,6 +54,38 @@ pub enum CutMessage {
     Stored(LanePoint),
     /// The attempt has failed in this lane.
     Void,
+    /// No part of a cut. The attempt only pairs this question with its answer.
+    AskRoot,
+    Root(RootReport),
+}
+
+/// The answer of a lane's leader to [`CutMessage::AskRoot`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RootReport {
+    /// `None` until the first upload.
+    pub root: Option<(LaneFolder, ObjectRef)>,
+    pub alarm: Option<Alarm>,
+    /// The last round of repairs that this leader has done. 0: none.
+    pub repaired: u64,
+}
+
+/// An object that a lane has repeatedly found missing or damaged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Alarm {
+    Claim,
+    Object { nonce: u64 },
+}
+
+impl Alarm {
+    pub fn of(error: &BucketError) -> Option<Self> {
+        if error.kind == BucketErrorKind::Unavailable {
+            return None;
+        }
+        match error.name.rsplit_once('/')? {
+            (claim::FOLDER, _) => Some(Self::Claim),
+            (_, name) => names::parse(name).map(|(id, _)| Self::Object { nonce: id.nonce }),
+        }
+    }
 }
 
 fields!(CutAddress { controller, attempt, generation, lane });
@@ -64,6 +100,13 @@ variants!(CutMessage {
     2 => Done(step),
     3 => Stored(lane),
     4 => Void,
+    5 => AskRoot,
+    6 => Root(report),
+});
+fields!(RootReport { root(read_optional, write_optional), alarm(read_optional, write_optional), repaired });
+variants!(Alarm {
+    0 => Claim,
+    1 => Object { nonce },
 });
 
 impl CutStep {
@@ -78,6 +121,11 @@ impl CutStep {
 }
 
 impl CutMessage {
+    /// Whether the message goes from the controller to a lane.
+    pub fn is_request(&self) -> bool {
+        matches!(self, Self::Do(_) | Self::AskRoot)
+    }
+
     pub fn encode(&self, address: &CutAddress) -> Vec<u8> {
         codec::encode(FORMAT, address, self)
     }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_base::codec::DecodeError;
-use corelog_base::io::bucket::BucketError;
+use corelog_base::io::bucket::{BucketError, BucketErrorKind};
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::catalog::Part;
@@ -94,7 +94,11 @@ impl Index {
 
     /// The error for an offset that the root should list.
     pub fn unlisted(&self) -> BucketError {
-        BucketError::damaged(&self.folder.name(self.root.id, ObjectKind::Root))
+        BucketError::new(
+            BucketErrorKind::Damaged,
+            &self.folder.path(),
+            "its root does not list the offset",
+        )
     }
 
     /// Finds the first extent of a partition that ends behind `from`, and whose times pass a test. `from` must not be
@@ -167,16 +171,9 @@ impl Index {
     }
 
     pub(crate) async fn root(&self) -> Result<Rc<Root>, BucketError> {
-        if self.bucket.is_lost(self.root) {
-            return Ok(Rc::default());
-        }
-
         let ObjectRef { id, bytes } = self.root;
         let decode = |bytes: &[u8]| Root::decode(id, bytes).map(|root| Item::Root(root.into()));
         match self.load(id, ObjectKind::Root, 0..bytes, decode).await? {
-            Item::Root(root) if self.bucket.has_lost_objects() => {
-                Ok(Root::clone(&root).without_lost(&self.bucket).into())
-            }
             Item::Root(root) => Ok(root),
             _ => Err(self.unlisted()),
         }

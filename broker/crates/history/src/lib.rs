@@ -15,7 +15,7 @@
 //! | claim, generation | The cluster that may write to the bucket, and the number of its claim. |
 //!
 //! No object is ever changed. This crate does no I/O: its work is written as futures, which give orders through a [`Bucket`].
-//! `FORMAT.md` has the bytes. Read `pack.rs` and `catalog.rs` first, then `upload.rs` and `index.rs`.
+//! `FORMAT.md` has the bytes. Read `pack.rs` and `catalog.rs` first, then `upload.rs` and `index.rs`. `repair` makes up for lost objects.
 
 #![forbid(unsafe_code)]
 
@@ -23,16 +23,18 @@ mod bucket;
 mod catalog;
 pub mod claim;
 pub mod cut;
+mod damage;
 mod expiry;
 mod index;
 pub mod inspection;
 mod job;
+mod lineage;
 mod names;
 mod pack;
 pub mod point;
 pub mod probe;
 mod repack;
-mod rewind;
+mod repair;
 mod root;
 mod salvage;
 mod semaphore;
@@ -41,13 +43,15 @@ pub mod usage;
 
 pub use bucket::{Bucket, BucketCounts, PendingOrder};
 pub use catalog::{Catalog, CatalogRef, Page, Table};
+pub use damage::{IntactEntry, confirmed, intact_entries};
 pub use expiry::{AgeTest, Expiring, find_log_starts};
 pub use index::{Found, Index};
 pub use job::{Job, try_join_all};
+pub use lineage::{Lineage, SkippedNumbers, last_writer};
 pub use names::{LaneFolder, ObjectId, ObjectKind, ObjectRef};
 pub use pack::{Extent, PackBuilder, PackRef, StoredPack, Times, entries};
 pub use repack::{Repacked, repack};
-pub use rewind::{Rewound, rewind};
+pub use repair::{Needed, Repair, Repaired, find_copies, rebuild_backup};
 pub use root::Root;
 pub use semaphore::Permit;
 pub use upload::{AbortedRanges, LogStarts, Upload};

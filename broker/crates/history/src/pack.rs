@@ -6,13 +6,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::codec::{OFFSET_MAX, fields, read_offset};
-use corelog_base::io::bucket::BucketError;
+use corelog_base::io::bucket::{BucketError, BucketErrorKind};
 use corelog_base::io::time::Wall;
 use corelog_protocol::batch::highest_timestamp;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 
-use crate::{Bucket, LaneFolder, ObjectKind, ObjectRef};
+use crate::{Bucket, IntactEntry, LaneFolder, ObjectId, ObjectKind, ObjectRef};
 
 /// An extent takes no further batch beyond this size. A reader may have to skip so many bytes in front of its offset.
 const EXTENT_BYTES: usize = 128 << 10;
@@ -20,8 +20,13 @@ const EXTENT_BYTES: usize = 128 << 10;
 const EXTENT_MS: u64 = 60_000;
 /// A pack is full at this number of extents, whatever its size.
 const EXTENTS_MAX: usize = 16_384;
+/// The size of a placeholder. No stored pack is so small.
+const PLACEHOLDER_BYTES: u32 = 1;
+/// The size of a placeholder whose loss is accepted, whatever the metadata says.
+pub(crate) const GIVEN_UP_BYTES: u32 = 2;
 
 /// Consecutive batches of one partition in a pack, without a jump in their offsets.
+/// After a repair, its bytes may also have batches in front of these offsets and behind them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Extent {
     pub first: Offset,
@@ -68,6 +73,11 @@ impl Times {
     /// The times of no batch.
     pub const NONE: Self = Self { append_time: Wall(i64::MIN), timestamp: Wall(i64::MIN) };
 
+    fn of(header: &EntryHeader, entry: &[u8]) -> Self {
+        let timestamp = highest_timestamp(&entry[ENTRY_HEADER_BYTES..]).unwrap_or(i64::MIN);
+        Self { append_time: Wall(header.append_time), timestamp: Wall(timestamp) }
+    }
+
     pub fn max(self, other: Self) -> Self {
         Self {
             append_time: self.append_time.max(other.append_time),
@@ -76,7 +86,63 @@ impl Times {
     }
 }
 
+impl Extent {
+    /// The extent of a single batch.
+    pub(crate) fn of(IntactEntry { header, bytes, position }: &IntactEntry<'_>) -> Self {
+        Self {
+            first: header.base_offset,
+            next: header.next_offset(),
+            pack: 0,
+            position: *position,
+            bytes: bytes.len() as u32,
+            latest: Times::of(header, bytes),
+        }
+    }
+
+    /// Takes in an extent of the same pack, if that follows directly and fits.
+    pub(crate) fn join(&mut self, next: &Self) -> bool {
+        let fits = self.next == next.first
+            && self.position + self.bytes == next.position
+            && (self.bytes + next.bytes) as usize <= EXTENT_BYTES
+            && self.latest.append_time.0.abs_diff(next.latest.append_time.0) <= EXTENT_MS;
+        if fits {
+            self.next = next.next;
+            self.bytes += next.bytes;
+            self.latest = self.latest.max(next.latest);
+        }
+        fits
+    }
+}
+
 impl PackRef {
+    /// A pack that is never stored. A repair lists the offsets in it for which it has found no pack.
+    pub(crate) fn placeholder(id: ObjectId, end_lsn: Lsn) -> Self {
+        Self { object: ObjectRef { id, bytes: PLACEHOLDER_BYTES }, first_lsn: Lsn(0), end_lsn }
+    }
+
+    pub(crate) fn given_up(id: ObjectId, end_lsn: Lsn) -> Self {
+        Self { object: ObjectRef { id, bytes: GIVEN_UP_BYTES }, first_lsn: Lsn(0), end_lsn }
+    }
+
+    pub(crate) fn is_placeholder(&self) -> bool {
+        matches!(self.object.bytes, PLACEHOLDER_BYTES | GIVEN_UP_BYTES)
+    }
+
+    /// The reference to a pack in which these batches were found. `None` if there is none.
+    pub(crate) fn with_entries(
+        id: ObjectId,
+        bytes: usize,
+        entries: &[IntactEntry<'_>],
+    ) -> Option<Self> {
+        let first_lsn = entries.iter().map(|entry| entry.header.lsn).min()?;
+        let end_lsn = entries.iter().map(|entry| entry.header.next_lsn()).max()?;
+        (end_lsn.0 <= OFFSET_MAX).then_some(Self {
+            object: ObjectRef { id, bytes: bytes as u32 },
+            first_lsn,
+            end_lsn,
+        })
+    }
+
     pub fn lsns(&self) -> Range<Lsn> {
         self.first_lsn..self.end_lsn
     }
@@ -93,36 +159,73 @@ impl PackRef {
         extent: &Extent,
     ) -> Result<Bytes, BucketError> {
         let name = folder.name(self.object.id, ObjectKind::Pack);
+        if self.is_placeholder() {
+            let cause = "it stands for packs whose names were lost with their index";
+            return Err(BucketError::new(BucketErrorKind::Missing, &name, cause));
+        }
         let end = extent.position.saturating_add(extent.bytes);
         let bytes = bucket.get(&name, Some(extent.position..end)).await?;
 
-        let is_intact = self.has_entries(folder.lane, partition, extent, &bytes);
-        if is_intact { Ok(bytes) } else { Err(BucketError::damaged(&name)) }
+        let found = self.find_entries(folder.lane, partition, extent, &bytes);
+        found.map(|range| bytes.slice(range)).ok_or_else(|| BucketError::damaged(&name))
     }
 
-    /// Whether these bytes are the intact entries of the extent.
-    pub fn has_entries(
+    /// Whether [`Self::read`] succeeds if the pack has this content.
+    pub(crate) fn has_extent(
+        &self,
+        lane: LaneId,
+        partition: PartitionId,
+        extent: &Extent,
+        content: &[u8],
+    ) -> bool {
+        let bytes = content
+            .get(extent.position as usize..)
+            .and_then(|rest| rest.get(..extent.bytes as usize));
+        bytes.is_some_and(|bytes| self.find_entries(lane, partition, extent, bytes).is_some())
+    }
+
+    pub(crate) fn may_have(
+        &self,
+        lane: LaneId,
+        partition: PartitionId,
+        header: &EntryHeader,
+    ) -> bool {
+        header.kind == EntryKind::Batch
+            && (header.lane, header.partition) == (lane, partition)
+            && self.lsns().contains(&header.lsn)
+    }
+
+    /// The place of an extent's entries within its bytes. `None` unless all of them are intact.
+    fn find_entries(
         &self,
         lane: LaneId,
         partition: PartitionId,
         extent: &Extent,
         bytes: &[u8],
-    ) -> bool {
+    ) -> Option<Range<usize>> {
         let mut next = extent.first;
-        let mut checked_bytes = 0;
+        let mut found = 0..0;
 
         for (header, entry) in entries(bytes) {
+            let is_first = found.is_empty();
+            found.end += entry.len();
+            if is_first && header.next_offset() <= next {
+                found.start = found.end;
+                continue;
+            }
+
             let body = &entry[ENTRY_HEADER_BYTES..][..header.body_len as usize];
-            let is_expected = header.kind == EntryKind::Batch
-                && (header.lane, header.partition, header.base_offset) == (lane, partition, next)
-                && self.lsns().contains(&header.lsn);
-            if !is_expected || header.check_body(body).is_err() && !header.is_lost(body) {
-                return false;
+            let follows = header.base_offset == next || is_first && header.base_offset < next;
+            let is_intact = header.check_body(body).is_ok() || header.is_lost(body);
+            if !follows || !is_intact || !self.may_have(lane, partition, &header) {
+                return None;
             }
             next = header.next_offset();
-            checked_bytes += entry.len();
+            if next == extent.next {
+                return Some(found);
+            }
         }
-        next == extent.next && checked_bytes == bytes.len()
+        None
     }
 }
 
@@ -161,6 +264,11 @@ impl PackBuilder {
         self.bytes == 0
     }
 
+    /// The offset behind a partition's last batch.
+    pub(crate) fn end_of(&self, partition: PartitionId) -> Option<Offset> {
+        Some(self.extents.get(&partition)?.last()?.offsets.end)
+    }
+
     pub fn is_index_full(&self) -> bool {
         self.extent_count >= EXTENTS_MAX
     }
@@ -184,10 +292,8 @@ impl PackBuilder {
         }
 
         let extent = extents.last_mut().expect("added above");
-        let timestamp = highest_timestamp(&entry[ENTRY_HEADER_BYTES..]).unwrap_or(i64::MIN);
-        let times = Times { append_time: Wall(header.append_time), timestamp: Wall(timestamp) };
         extent.offsets.end = header.next_offset();
-        extent.latest = extent.latest.max(times);
+        extent.latest = extent.latest.max(Times::of(header, entry));
         extent.entries.extend_from_slice(entry);
 
         let lsns = self.lsns.get_or_insert(header.lsns());

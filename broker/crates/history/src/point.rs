@@ -8,6 +8,7 @@ use corelog_base::codec::{DecodeError, fields};
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::Wall;
 
+use crate::damage::confirmed;
 use crate::names::{decode, encode};
 use crate::{Bucket, LaneFolder, ObjectRef};
 
@@ -107,6 +108,14 @@ pub async fn read(bucket: &Bucket, id: PointId) -> Result<RestorePoint, BucketEr
     let name = id.name();
     let bytes = bucket.get(&name, None).await?;
     RestorePoint::decode(id, &bytes).map_err(|_| BucketError::damaged(&name))
+}
+
+/// `None` if the point is missing or damaged.
+///
+/// # Errors
+/// The bucket fails.
+pub async fn find(bucket: &Bucket, id: PointId) -> Result<Option<RestorePoint>, BucketError> {
+    Ok(confirmed(async || read(bucket, id).await).await?.ok())
 }
 
 /// All points, the oldest first.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use corelog_base::io::bucket::BucketError;
 use corelog_protocol::ids::PartitionId;
 
+use crate::damage::read_remains;
 use crate::{
     Bucket, Catalog, CatalogRef, Extent, LaneFolder, LogStarts, PackBuilder, PackRef, Table,
     Upload, entries, try_join_all,
@@ -62,7 +63,10 @@ pub async fn repack(
             continue;
         }
 
-        let is_erased = is_erasure && may_have_deleted_bytes(&catalog, &table, starts);
+        // The sizes of unreadable extents say nothing about the remains of their pack.
+        let has_lost_pack = table.packs.iter().any(|pack| bucket.is_lost(pack.object));
+        let is_erased =
+            is_erasure && (has_lost_pack || may_have_deleted_bytes(&catalog, &table, starts));
         at += 1;
         if is_erased || 2 * live_bytes <= catalog.pack_bytes {
             history[at - 1] = rewrite(upload, &catalog, starts, pack_bytes).await?;
@@ -75,7 +79,7 @@ pub async fn repack(
     Ok(Repacked { has_changed, next: (at < history.len()).then_some(at) })
 }
 
-/// After a rewind, packs also have bytes that the table lists under no partition.
+/// After a repair, packs also have bytes that the table lists under no partition.
 fn may_have_deleted_bytes(catalog: &CatalogRef, table: &Table, starts: &LogStarts) -> bool {
     let existing = table.parts.iter().filter(|part| !starts.is_deleted(part.partition));
     existing.fold(0u64, |sum, part| sum.saturating_add(part.bytes)) < catalog.pack_bytes
@@ -103,10 +107,14 @@ async fn rewrite(
         extents.retain(|(partition, _)| live.binary_search(partition).is_ok());
         let copy =
             |bytes: Bytes| entries(&bytes).for_each(|(header, entry)| builder.push(&header, entry));
-        match pack.read_all(&bucket, folder, &extents, copy).await {
-            Err(error) if !bucket.is_accepted(pack.object, &error) => return Err(error),
-            _ => {}
+        if bucket.is_lost(pack.object) {
+            // The pack may have been put back since its loss was accepted.
+            let content = read_remains(&bucket, folder, pack.object.id).await?;
+            extents.retain(|(partition, extent)| {
+                pack.has_extent(folder.lane, *partition, extent, &content)
+            });
         }
+        pack.read_all(&bucket, folder, &extents, copy).await?;
 
         if 2 * builder.bytes() >= pack_bytes {
             new.add(upload.put_pack(std::mem::take(&mut builder)).await?);

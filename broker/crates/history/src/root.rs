@@ -1,8 +1,12 @@
 //! Roots: the catalogs of a lane at one moment.
 
-use corelog_base::codec::{DecodeError, fields};
+use corelog_base::codec::{
+    DecodeError, Field, Reader, Writer, fields, read_optional, write_optional,
+};
 use corelog_base::io::bucket::BucketError;
+use corelog_protocol::ids::{Offset, PartitionId};
 
+use crate::damage::confirmed;
 use crate::names::{decode, encode};
 use crate::{Bucket, CatalogRef, LaneFolder, ObjectId, ObjectKind, ObjectRef};
 
@@ -11,16 +15,72 @@ const ROOT_TAG: u8 = 3;
 /// Each list has its oldest catalog first.
 ///
 /// A root lists every object with a lower number that a later root needs, since a lane has one upload at a time. The
-/// deletion of objects relies on that.
+/// deletion of objects relies on that. Only a repair lists other objects, and no sweep runs until a point has its root.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Root {
     pub history: Vec<CatalogRef>,
     pub backup: Vec<CatalogRef>,
     /// The part that is uploaded so far of a backup that will replace `backup`.
     pub next_backup: Vec<CatalogRef>,
+    /// The first offset of each partition whose transaction may have aborted without a range in the
+    /// catalogs. `None` before cluster version 4, whose roots end here.
+    pub open: Option<Vec<(PartitionId, Offset)>>,
+    /// The nonces of the packs in the history that the last repair could not make up for.
+    pub unreadable: Vec<u64>,
+    /// Catalogs that a repair has taken off the other lists. Until the renewal is complete, they may
+    /// have the last copy of a batch that is corrupt on the disks.
+    pub spare: Vec<CatalogRef>,
+    /// The root whose loss, or that of its catalogs, has left placeholders. It may be put back.
+    pub replaced: Option<ObjectRef>,
+    /// Lost records that have expired before an operator has accepted their loss.
+    pub expired_losses: Vec<ExpiredLoss>,
+    /// A repair may have listed erased bytes again, so repacks work as for an erasure.
+    pub owes_erasure: bool,
 }
 
-fields!(Root { history, backup, next_backup });
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ExpiredLoss {
+    pub pack: ObjectRef,
+    pub partition: PartitionId,
+    pub first: Offset,
+    pub next: Offset,
+}
+
+fields!(ExpiredLoss { pack, partition, first, next } if |loss| loss.first < loss.next);
+
+impl Field for Root {
+    fn write(&self, writer: &mut Writer) {
+        writer.put(&self.history);
+        writer.put(&self.backup);
+        writer.put(&self.next_backup);
+        if let Some(open) = &self.open {
+            writer.put(open);
+            writer.put(&self.unreadable);
+            writer.put(&self.spare);
+            write_optional(writer, &self.replaced);
+            writer.put(&self.expired_losses);
+            writer.put(&self.owes_erasure);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut root = Self {
+            history: reader.get()?,
+            backup: reader.get()?,
+            next_backup: reader.get()?,
+            ..Self::default()
+        };
+        if !reader.is_at_end() {
+            root.open = Some(reader.get()?);
+            root.unreadable = reader.get()?;
+            root.spare = reader.get()?;
+            root.replaced = read_optional(reader)?;
+            root.expired_losses = reader.get()?;
+            root.owes_erasure = reader.get()?;
+        }
+        Ok(root)
+    }
+}
 
 impl Root {
     /// # Errors
@@ -33,7 +93,7 @@ impl Root {
         encode(ROOT_TAG, id.nonce, self)
     }
 
-    /// Reads a root. That of a lane which has uploaded nothing is empty, and so is one whose loss is accepted.
+    /// Reads a root. That of a lane which has uploaded nothing is empty.
     ///
     /// # Errors
     /// The root is missing or damaged, or the bucket fails.
@@ -42,23 +102,30 @@ impl Root {
         folder: LaneFolder,
         root: Option<ObjectRef>,
     ) -> Result<Self, BucketError> {
-        let Some(root) = root.filter(|root| !bucket.is_lost(*root)) else {
+        let Some(root) = root else {
             return Ok(Self::default());
         };
 
         let bytes = folder.get(bucket, root, ObjectKind::Root).await?;
         let damaged = |_| BucketError::damaged(&folder.name(root.id, ObjectKind::Root));
-        Ok(Self::decode(root.id, &bytes).map_err(damaged)?.without_lost(bucket))
-    }
-
-    pub(crate) fn without_lost(mut self, bucket: &Bucket) -> Self {
-        for catalogs in [&mut self.history, &mut self.backup, &mut self.next_backup] {
-            catalogs.retain(|catalog| !bucket.is_lost(catalog.object));
-        }
-        self
+        Self::decode(root.id, &bytes).map_err(damaged)
     }
 
     pub(crate) fn catalogs(&self) -> impl Iterator<Item = &CatalogRef> {
         self.history.iter().chain(&self.backup).chain(&self.next_backup)
+    }
+
+    /// Reads a root of unknown size. `None` if it is missing or damaged.
+    pub(crate) async fn find(
+        bucket: &Bucket,
+        folder: LaneFolder,
+        id: ObjectId,
+    ) -> Result<Option<Self>, BucketError> {
+        let name = folder.name(id, ObjectKind::Root);
+        let read = async || {
+            Self::decode(id, &bucket.get(&name, None).await?)
+                .map_err(|_| BucketError::damaged(&name))
+        };
+        Ok(confirmed(read).await?.ok())
     }
 }

@@ -10,7 +10,7 @@ use corelog_protocol::message::AbortedRange;
 
 use crate::{
     Bucket, Catalog, CatalogRef, Index, LaneFolder, ObjectId, ObjectKind, ObjectRef, PackBuilder,
-    Root, StoredPack, Table, claim,
+    Root, StoredPack, Table, claim, try_join_all,
 };
 
 pub type AbortedRanges = BTreeMap<PartitionId, Vec<AbortedRange>>;
@@ -37,14 +37,15 @@ pub struct Upload {
     pub(crate) folder: LaneFolder,
     number: u64,
     random: Random,
+    packs: Vec<ObjectRef>,
 }
 
 impl Upload {
     pub fn new(bucket: Bucket, folder: LaneFolder, number: u64, random: Random) -> Self {
-        Self { bucket, folder, number, random }
+        Self { bucket, folder, number, random, packs: Vec::new() }
     }
 
-    fn next_id(&mut self) -> ObjectId {
+    pub(crate) fn next_id(&mut self) -> ObjectId {
         ObjectId { number: self.number, nonce: self.random.next_u64() }
     }
 
@@ -75,6 +76,7 @@ impl Upload {
         let object = ObjectRef { id: self.next_id(), bytes: pack.bytes() as u32 };
         let (bucket, name) = (self.bucket.clone(), self.folder.name(object.id, ObjectKind::Pack));
         let (stored, parts) = pack.finish(object);
+        self.packs.push(object);
 
         async move { bucket.put(&name, parts).await.map(|()| stored) }
     }
@@ -167,6 +169,20 @@ impl Upload {
     pub async fn put_root(&mut self, root: &Root) -> Result<ObjectRef, BucketError> {
         let id = self.next_id();
         self.put(id, ObjectKind::Root, root.encode(id).into()).await
+    }
+
+    /// Checks that the store still has this upload's packs, and the previous root. It may have forgotten
+    /// its last seconds in the middle of the upload, which the new root alone would never show.
+    ///
+    /// # Errors
+    /// One of them is missing, or the bucket fails.
+    pub async fn confirm(&self, previous: Option<ObjectRef>) -> Result<(), BucketError> {
+        let packs = self.packs.iter().map(|pack| (*pack, ObjectKind::Pack));
+        let objects = packs.chain(previous.map(|root| (root, ObjectKind::Root)));
+        let last_bytes = objects.map(async |(ObjectRef { id, bytes }, kind)| {
+            self.bucket.get(&self.folder.name(id, kind), Some(bytes - 1..bytes)).await
+        });
+        try_join_all(last_bytes).await.map(drop)
     }
 
     /// Stores the body of a checkpoint.

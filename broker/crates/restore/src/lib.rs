@@ -26,10 +26,10 @@ use corelog_base::io::bucket::BucketError;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
 use corelog_controller::{LaneReplica, State, TopicChanges};
-use corelog_history::Bucket;
 use corelog_history::claim::{self, Claim};
 use corelog_history::inspection::{Defect, find_defects};
 use corelog_history::point::PointId;
+use corelog_history::{Bucket, last_writer};
 pub use corelog_log::RestoredFile;
 use corelog_log::{LaneRestore, PartitionBounds};
 use corelog_protocol::entry::EntryHeader;
@@ -203,7 +203,9 @@ pub async fn restore(
 
     // Neither a mistake in the request nor a damaged object must cost the former owner its bucket.
     // So a trial reads everything before the claim.
-    let (newest, founder) = (chosen.newest, chosen.record.founder);
+    let founder = chosen.record.founder;
+    let folders = chosen.point.lanes.iter().map(|lane| lane.folder);
+    let newest = last_writer(bucket, folders).await?.max(chosen.newest.generation);
     output.on_progress(Progress::Trying);
     let trial = copy_point(bucket, request, chosen, None, &mut Trial).await?;
 
@@ -274,10 +276,10 @@ async fn copy_point(
 async fn claim_next(
     bucket: &Bucket,
     request: &Request,
-    newest: PointId,
+    newest: u64,
     founder: ClusterId,
 ) -> Result<u64, RestoreError> {
-    let newest = claim::newest_generation(bucket).await?.max(newest.generation);
+    let newest = claim::newest_generation(bucket).await?.max(newest);
     let generation = newest.checked_add(1).ok_or_else(|| BucketError::damaged("claims"))?;
 
     let claim = Claim { generation, owner: request.cluster, founder, attempt: request.seed };

@@ -1,17 +1,21 @@
 //! Fuzzes the readers of a bucket's objects: claims, points, lane states, roots, catalogs and packs.
 //!
 //! The first byte selects an object of a bucket that a broker has written. The other bytes are laid over it, and its
-//! checksums are corrected. Then the bucket is inspected and restored, and the history is read. All may fail, and none may panic.
+//! checksums are corrected. Then the bucket is inspected, repaired and restored, and the history is read. All may fail, and none may panic.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use corelog_base::io::random::Random;
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_history::inspection::Inspection;
-use corelog_history::{Index, claim, point};
+use corelog_history::{
+    Index, LaneFolder, Lineage, LogStarts, Needed, ObjectRef, Repair, SkippedNumbers, Times,
+    Upload, claim, point,
+};
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::checksum::is_body_intact;
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use corelog_protocol::message::{BucketOperate, TopicSettings};
 use corelog_sim::bucket::{BUCKET_URL, SimBucket};
 use corelog_sim::restore::{request, restore_files};
@@ -72,21 +76,29 @@ pub fn run(input: &[u8]) {
 
     _ = restore_files(&bucket, &request(*now));
     bucket.run(*now, async |link| {
-        _ = claim::newest(&link).await;
+        let claim = claim::read(&link, 1).await.ok()?;
+        let newest = point::list(&link).await.ok()?.last()?.id;
         let inspection = Inspection {
             bucket: link.clone(),
-            generation: 1,
+            claim,
+            newest,
+            roots: BTreeMap::new(),
             now: *now,
             points_kept_ms: 0,
             successors_min: 1,
             is_thorough: true,
-            accepted: BTreeSet::new(),
             controls: Rc::default(),
         };
         _ = inspection.run().await;
 
-        let listed = point::list(&link).await.ok()?;
-        for lane in point::read(&link, listed.last()?.id).await.ok()?.lanes {
+        for lane in point::read(&link, newest).await.ok()?.lanes {
+            // The second repair has lost its root.
+            for root in [lane.root, lane.state] {
+                let mut upload =
+                    Upload::new(link.clone(), lane.folder, 9, Random::new(root.id.nonce));
+                _ = repair_of(lane.folder, root, *partition).run(&mut upload).await;
+            }
+
             let index = Index::new(link.clone(), lane.folder, lane.root, 1 << 20);
             let found = index.find(*partition, Offset(0), |_| true).await.ok()??;
             for (extent, pack) in found.extents() {
@@ -95,6 +107,27 @@ pub fn run(input: &[u8]) {
         }
         Some(())
     });
+}
+
+fn repair_of(folder: LaneFolder, root: ObjectRef, partition: PartitionId) -> Repair {
+    let needed = Needed {
+        log_start: Offset(1),
+        local_start: Offset(2),
+        history_end: Offset(4),
+        compacted_end: Offset(4),
+        aborted: Vec::new(),
+        aborted_from: Offset(4),
+        latest: Times::NONE,
+    };
+    Repair {
+        lineage: Lineage { folder, number: root.id.number, skipped: SkippedNumbers::default() },
+        root,
+        generation: 1,
+        uploaded_end: Lsn(100),
+        starts: LogStarts([(partition, needed.log_start)].into()),
+        partitions: [(partition, needed)].into(),
+        suspects: [].into(),
+    }
 }
 
 /// Corrects each checksum. The original tells where the bodies end: a catalog has several.

@@ -111,6 +111,9 @@ struct Options {
     /// Adds a bucket with faults. Records leave the disks at once, and some restore points are restored.
     #[arg(long, conflicts_with = "secure")]
     bucket: bool,
+    /// As `--bucket`, and the bucket loses objects for good. The cluster must repair it.
+    #[arg(long)]
+    bucket_damage: bool,
     /// Adds Kafka's clients to the workload, and with --queues a share group. With --planted: plants the bugs that only they can show.
     #[arg(long)]
     kafka: bool,
@@ -165,7 +168,8 @@ impl Options {
         let plan = if self.groups { plan.with_groups() } else { plan };
         let plan = if self.queues { plan.with_queues() } else { plan };
         let plan = if self.transactions { plan.with_transactions() } else { plan };
-        let plan = if self.bucket { plan.with_bucket() } else { plan };
+        let plan = if self.bucket_damage { plan.with_bucket_damage() } else { plan };
+        let plan = if self.bucket && !self.bucket_damage { plan.with_bucket() } else { plan };
         let plan = if self.deadlines { plan.with_deadlines() } else { plan };
         let plan = if self.pools { plan.with_pools() } else { plan };
         let plan = if self.wrong_clocks { plan.with_wrong_clocks() } else { plan };
@@ -435,7 +439,13 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
         let kind = [
             options.kind().0,
             if options.transactions { " --transactions" } else { "" },
-            if options.bucket { " --bucket" } else { "" },
+            if options.bucket_damage {
+                " --bucket-damage"
+            } else if options.bucket {
+                " --bucket"
+            } else {
+                ""
+            },
             if options.groups { " --groups" } else { "" },
             if options.queues { " --queues" } else { "" },
             if options.wrong_clocks { " --wrong-clocks" } else { "" },

@@ -80,6 +80,16 @@ impl SimBucket {
         Self(Rc::new(RefCell::new(self.0.borrow().clone())))
     }
 
+    /// Forgets all that has happened since a snapshot.
+    pub fn set_back(&self, snapshot: &Self) {
+        self.0.borrow_mut().clone_from(&snapshot.0.borrow());
+    }
+
+    /// Adds the objects of a snapshot, as from their older versions.
+    pub fn put_back(&self, snapshot: &Self) {
+        self.0.borrow_mut().extend(snapshot.0.borrow().clone());
+    }
+
     /// The names that contain this text, in their order.
     pub fn names(&self, part: &str) -> Vec<Box<str>> {
         self.0.borrow().keys().filter(|name| name.contains(part)).cloned().collect()

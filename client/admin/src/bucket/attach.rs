@@ -3,7 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use corelog::bucket::{BucketAction, BucketOperate, BucketState, check_bucket_url};
+use corelog::bucket::{
+    BucketAction, BucketIntegrity, BucketOperate, BucketState, check_bucket_url,
+};
 use corelog::{Admin, CleanupPolicy, ErrorCode, TopicId, TopicInfo};
 
 use super::{Bucket, wait_for_claim};
@@ -31,7 +33,7 @@ input! {
         /// How long restore points are kept. Default: as before, or 2d.
         #[arg(long, value_name = "TIME")]
         pub keep_points: Option<Span>,
-        /// Claim the bucket although another copy of this cluster has it. That copy can only read from then on.
+        /// Claim the bucket although it lacks objects, or another copy of this cluster has it. That copy can only read from then on.
         #[arg(long)]
         #[serde(default)]
         pub take_over: bool,
@@ -104,7 +106,7 @@ impl Change for AttachBucket {
                 "The oldest restore points expire, with the deleted records that only they have.";
             preview = preview.loss(None, "restore points", text.into());
         }
-        if self.take_over && !is_owner {
+        if self.take_over && (!is_owner || status.integrity == BucketIntegrity::Damaged) {
             let text = "If another copy of this cluster writes to the bucket, it stops that, and this \
                         cluster deletes the objects that only that copy needs.";
             preview = preview.loss(None, "objects", text.into());

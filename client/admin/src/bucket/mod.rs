@@ -16,7 +16,7 @@ pub use status::{Bucket, BucketFigures, RestorePoint, ShowBucket};
 pub use topics::{BucketTopic, ListBucketTopics};
 
 use crate::units::{Span, bytes};
-use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input};
+use crate::{Change, Consent, ErrorKind, Operation, Preview, Result, Session, input};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -87,10 +87,9 @@ impl Change for HoldBucket {
 }
 
 input! {
-    /// Read every object that the restore points need, and check it. This downloads the whole bucket.
+    /// Read every object that readers and restore points need, and repair the damage. This downloads the whole bucket.
     pub struct VerifyBucket {
-        /// Verify nothing, and give up the objects that are known to be missing or corrupt. Records then leave the
-        /// disks again.
+        /// Search only for the records that are known to be lost, and give up those that are still unreadable.
         #[arg(long)]
         #[serde(default)]
         pub accept_loss: bool,
@@ -105,11 +104,9 @@ impl Operation for VerifyBucket {
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
         if self.accept_loss {
-            let request = BucketOperate::of(BucketAction::AcceptLoss);
-            let version = session.admin.operate_bucket(request)?;
-            let status = wait_for_claim(session, version, self.wait)?;
-            let is_owner = status.state == BucketState::Owner;
-            return if is_owner { Ok(Bucket::of(&status)) } else { Err(given_up(&status)) };
+            let version =
+                session.admin.operate_bucket(BucketOperate::of(BucketAction::AcceptLoss))?;
+            return Ok(Bucket::of(&self.await_repair(session, version)?));
         }
 
         let version = session.admin.operate_bucket(BucketOperate::of(BucketAction::Verify))?;
@@ -118,7 +115,7 @@ impl Operation for VerifyBucket {
         let status = wait_until(session, wait, |status| {
             let is_pending =
                 status.state == BucketState::Owner && status.verified_version < version;
-            is_pending.then(|| verification_progress(&status.activity.clone().unwrap_or_default()))
+            is_pending.then(|| verification_progress(status))
         })?;
 
         if status.verified_version < version {
@@ -131,11 +128,46 @@ impl Operation for VerifyBucket {
         if bucket.integrity != BucketIntegrity::Damaged.name() {
             return Ok(());
         }
-        let fix = "put the objects back from the bucket's older versions, and verify again; or give them \
-                   up with --accept-loss";
+        let fix = "put the objects back from the bucket's older versions, and verify again; if they are \
+                   lost, `corelog cluster status` names the next step, such as --accept-loss";
         Err(ErrorKind::Refused
             .error("objects are missing or corrupt, so no record leaves the disks", fix))
     }
+}
+
+impl VerifyBucket {
+    /// Waits until the cluster has repaired all that it can, after the request with this version.
+    fn await_repair(&self, session: &Session, version: u64) -> Result<BucketStatusReply> {
+        let wait = Wait { work: "the search for other copies", version, time_max: self.wait };
+        let status = wait_until(session, wait, |status| {
+            let is_pending =
+                status.state == BucketState::Owner && status.integrity == BucketIntegrity::Pending;
+            is_pending.then(|| verification_progress(status))
+        })?;
+        if status.state == BucketState::Owner { Ok(status) } else { Err(given_up(&status)) }
+    }
+
+    /// Has the cluster look again, and returns the loss that is left.
+    fn present_loss(&self, session: &Session) -> Result<Option<String>> {
+        if session.admin.bucket()?.integrity == BucketIntegrity::Intact {
+            return Ok(None);
+        }
+        let version = session.admin.operate_bucket(BucketOperate::of(BucketAction::Recheck))?;
+        let status = self.await_repair(session, version)?;
+        Ok((status.integrity == BucketIntegrity::Damaged).then_some(status.finding))
+    }
+}
+
+const NO_LOSS: &str =
+    "no loss is known: `corelog bucket verify` without --accept-loss reads all objects";
+
+fn preview_of_loss(loss: Option<&str>) -> Preview {
+    let Some(loss) = loss else {
+        return Preview { refusal: Some(NO_LOSS.into()), ..Preview::default() };
+    };
+    Preview::default().loss(None, "records", format!("This loss is accepted: {loss}.")).note(
+        "Readers then get an error that names these offsets, and queues skip those jobs. All other records stay.",
+    )
 }
 
 impl Change for VerifyBucket {
@@ -143,24 +175,39 @@ impl Change for VerifyBucket {
         if !self.accept_loss {
             return Ok(Preview::default());
         }
+        Ok(preview_of_loss(self.present_loss(session)?.as_deref()))
+    }
 
-        let status = session.admin.bucket()?;
-        if status.integrity != BucketIntegrity::Damaged {
-            let refusal = "no loss is known: run `corelog bucket verify` without --accept-loss";
-            return Ok(Preview { refusal: Some(refusal.into()), ..Preview::default() });
+    /// Looks again also if the consent is given beforehand.
+    fn carry_out(&self, session: &Session, consent: Consent) -> Result<Bucket> {
+        if !self.accept_loss {
+            return self.run(session);
         }
-        let text = format!("These objects are given up: {}.", status.finding);
-        Ok(Preview::default().loss(None, "records", text).note(
-            "Records that the disks still have are uploaded again, and the others are lost. Readers then get \
-             an error that names the lost offsets, and queues skip those jobs. If the \
-             bucket was emptied, all records that have left the disks are trimmed for good: check first \
-             that a directory is mounted, and that the brokers have the right endpoint.",
-        ))
+        let loss = self.present_loss(session)?;
+        let loss = loss.ok_or_else(|| ErrorKind::Refused.error("nothing was changed", NO_LOSS))?;
+        consent.check(|| Ok(preview_of_loss(Some(&loss))))?;
+
+        // The question may have been open for a long time.
+        if session.admin.bucket()?.finding != loss {
+            return Err(
+                ErrorKind::Refused.error("the loss has changed meanwhile", "repeat the command")
+            );
+        }
+        let mut bucket = self.run(session)?;
+        bucket.summary = format!("the loss is accepted: {loss}");
+        Ok(bucket)
     }
 }
 
-fn verification_progress(activity: &BucketActivity) -> String {
-    let progress = match status::inspection_percent(activity) {
+fn verification_progress(status: &BucketStatusReply) -> String {
+    let activity = status.activity.clone().unwrap_or_default();
+    if status.integrity == BucketIntegrity::Pending {
+        let failures =
+            [&activity.upload_failure, &activity.point_failure, &activity.inspection_failure];
+        return with_cause("the cluster checks and repairs the bucket".into(), failures);
+    }
+
+    let progress = match status::inspection_percent(&activity) {
         Some(percent) => format!("{percent} % verified"),
         None => "the verification is about to begin".into(),
     };

@@ -182,8 +182,12 @@ fn summary(status: &BucketStatusReply) -> String {
 
 fn problems(status: &BucketStatusReply) -> Vec<String> {
     let mut problems = Vec::new();
-    if status.integrity == BucketIntegrity::Damaged {
-        problems.push(format!("the bucket is damaged: {}", status.finding));
+    if let Some(finding) = unless_empty(&status.finding) {
+        problems.push(match status.integrity {
+            BucketIntegrity::Damaged => format!("the bucket is damaged: {finding}"),
+            BucketIntegrity::Pending => format!("the bucket is being repaired: {finding}"),
+            BucketIntegrity::Intact => finding,
+        });
     }
 
     if let Some(activity) = &status.activity {

@@ -112,7 +112,7 @@ fn attach_names_the_topics_that_leave_the_disks_and_puts_their_configs_in_force(
 }
 
 #[test]
-fn verify_names_the_topic_of_a_missing_pack_until_it_is_back() {
+fn verify_names_the_topic_of_a_missing_pack_until_it_is_back_or_given_up() {
     let Some(broker) = Single::start() else { return };
     broker.json("topic create orders --config local.retention.ms=1");
     broker.json(&format!("{} --yes", broker.attach_command()));
@@ -130,15 +130,24 @@ fn verify_names_the_topic_of_a_missing_pack_until_it_is_back() {
 
     let pack = packs(&broker.bucket_path())
         .into_iter()
-        .max_by_key(|pack| pack.metadata().unwrap().len())
+        .filter(|pack| pack.metadata().unwrap().len() > 1_000_000)
+        .min()
         .unwrap();
     let content = fs::read(&pack).unwrap();
     fs::remove_file(&pack).unwrap();
     broker.refused("bucket verify --wait 60s", 1, "topic orders");
 
     fs::write(&pack, content).unwrap();
+    broker.refused("bucket verify --accept-loss --yes", 1, "no loss is known");
     assert_eq!(broker.json("bucket verify --wait 60s")["integrity"], "intact");
     assert_eq!(broker.client.read_to_end("orders").unwrap().map(Result::unwrap).count(), 60);
+
+    fs::remove_file(&pack).unwrap();
+    broker.refused("bucket verify --wait 60s", 1, "topic orders");
+    broker.refused("bucket verify --accept-loss", 2, "records are unreadable");
+    let accepted = broker.json("bucket verify --accept-loss --yes");
+    assert_eq!(accepted["integrity"], "intact");
+    assert!(accepted["summary"].as_str().unwrap().contains("of topic orders"), "{accepted}");
 }
 
 #[test]

@@ -27,6 +27,7 @@ declare!(BucketOperate {
             }
             BucketAction::Checkpoint
             | BucketAction::Verify
+            | BucketAction::Recheck
             | BucketAction::Hold
             | BucketAction::Release => Ok(()),
         }
@@ -59,6 +60,7 @@ fn describe(operate: &BucketOperate) -> ChangeDescription {
         BucketAction::Detach => change("detach bucket"),
         BucketAction::Checkpoint => change("take restore point"),
         BucketAction::Verify => change("verify bucket"),
+        BucketAction::Recheck => change("recheck loss in bucket"),
         BucketAction::Hold => change("hold bucket"),
         BucketAction::Release => change("release bucket"),
         BucketAction::AcceptLoss => change("accept loss in bucket"),

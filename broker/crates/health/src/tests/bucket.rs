@@ -1,7 +1,8 @@
 //! The findings about the bucket.
 
 use corelog_controller::bucket::{
-    BucketChange, BucketCondition, BucketSettings, InspectionResult, StoredPoint, Successor,
+    BucketChange, BucketCondition, BucketSettings, DefectStage, Defects, InspectionResult,
+    StoredPoint, Successor,
 };
 use corelog_protocol::ids::ClusterId;
 
@@ -78,7 +79,12 @@ fn failed_read_names_its_topic_and_offset() {
 fn damaged_bucket_is_critical_until_the_loss_is_accepted() {
     let mut rig = Rig::with_bucket();
     let finding = "a pack of topic t1 is missing".into();
-    let condition = BucketCondition::Damaged { finding, objects: vec![7] };
+    let condition = BucketCondition::Defective(Defects {
+        stage: DefectStage::Lost,
+        finding,
+        objects: vec![7],
+        ..Defects::default()
+    });
     let result =
         InspectionResult { condition, ended_at: Wall(0), verified_at: 0, erased: Vec::new() };
     rig.change(BucketChange::Inspected { generation: 1, result });
@@ -87,8 +93,9 @@ fn damaged_bucket_is_critical_until_the_loss_is_accepted() {
     assert_eq!(rig.evaluator.reply().state(), "critical");
     assert!(rig.summary().ends_with("a pack of topic t1 is missing"));
 
-    rig.change(BucketChange::AcceptLoss);
-    assert_eq!(rig.after(1), "");
+    rig.change(BucketChange::GiveUpLost);
+    assert_eq!(rig.after(1), "bucket_failing");
+    assert!(rig.summary().contains("is being repaired"));
 }
 
 #[test]

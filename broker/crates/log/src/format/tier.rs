@@ -15,7 +15,7 @@ use corelog_base::codec::{
     DecodeError, Reader, Writer, fields, read_offset, read_optional, write_optional,
 };
 use corelog_base::io::time::Wall;
-use corelog_history::{LaneFolder, ObjectRef, Times};
+use corelog_history::{LaneFolder, Lineage, ObjectRef, SkippedNumbers, Times};
 use corelog_protocol::ids::{ClusterId, LaneId, Lsn, Offset, PartitionId};
 
 use super::POSITION_MAX;
@@ -24,6 +24,9 @@ const FORMAT: u8 = 1;
 /// Upper bounds for the size of an image, in bytes. The fixed part includes the sections that its checkpoint then always has.
 const FIXED_BYTES: usize = 256;
 const PARTITION_BYTES: usize = 52;
+const SKIP_BYTES: usize = 16;
+/// Behind the image, this id is followed by the skipped numbers. No partition has it.
+const SKIPPED_MARK: PartitionId = PartitionId(u32::MAX);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TierImage {
@@ -40,12 +43,15 @@ pub struct TierImage {
     /// Size of the packs in the root's history.
     pub history_bytes: u64,
     pub partitions: BTreeMap<PartitionId, TierPartition>,
+    /// Empty before cluster version 4.
+    pub skipped: SkippedNumbers,
 }
 
 /// The backup in the root.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Backup {
     /// The generation of the bucket's claim in which it was begun. A backup of another one may have missed tombstones.
+    /// A repair lowers it too, since no restore point may have the backup before its renewal.
     pub generation: u64,
     /// Number of the last erasure that it, and the history, have completed. 0: none.
     pub erased: u64,
@@ -97,17 +103,18 @@ fields!(TierImage {
     backup,
     renewal(read_optional, write_optional),
     history_bytes,
-    partitions(read_partitions, write_partitions)
+    partitions(read_partitions, write_partitions),
+    skipped(read_later, write_later)
 } if |image| image.uploaded_end.0 <= POSITION_MAX && image.number() < POSITION_MAX);
 
 type ByPartition = BTreeMap<PartitionId, TierPartition>;
 
-/// The evicted times follow behind the image, which so keeps the bytes of release 0.4.0.
-fn read_later(_: &mut Reader<'_>) -> Result<Option<Times>, DecodeError> {
-    Ok(None)
+/// The fields of cluster version 4 follow behind the image, which so keeps the bytes of release 0.4.0.
+fn read_later<T: Default>(_: &mut Reader<'_>) -> Result<T, DecodeError> {
+    Ok(T::default())
 }
 
-fn write_later(_: &mut Writer, _: &Option<Times>) {}
+fn write_later<T>(_: &mut Writer, _: &T) {}
 
 fn read_partitions(reader: &mut Reader<'_>) -> Result<ByPartition, DecodeError> {
     Ok(reader.get::<Vec<(PartitionId, TierPartition)>>()?.into_iter().collect())
@@ -123,6 +130,10 @@ impl TierImage {
         LaneFolder { lane, chain: self.chain }
     }
 
+    pub fn lineage(&self, lane: LaneId) -> Lineage {
+        Lineage { folder: self.folder(lane), number: self.number(), skipped: self.skipped.clone() }
+    }
+
     /// Number of the root. 0 if there is none.
     pub fn number(&self) -> u64 {
         self.root.map_or(0, |root| root.id.number)
@@ -133,8 +144,15 @@ impl TierImage {
         self.partitions.get(&partition).copied().unwrap_or_default()
     }
 
+    pub fn begin_renewal(&mut self, renewal: Renewal) {
+        self.renewal = Some(renewal);
+        for listed in self.partitions.values_mut() {
+            listed.is_in_renewal = false;
+        }
+    }
+
     pub(super) fn bytes_bound(&self) -> usize {
-        FIXED_BYTES + PARTITION_BYTES * self.partitions.len()
+        FIXED_BYTES + PARTITION_BYTES * self.partitions.len() + SKIP_BYTES * self.skipped.0.len()
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -145,6 +163,10 @@ impl TierImage {
                 writer.put(&(*id, times));
             }
         }
+        if !self.skipped.0.is_empty() {
+            writer.put(&SKIPPED_MARK);
+            writer.put(&self.skipped.0);
+        }
         writer.finish()
     }
 
@@ -152,8 +174,13 @@ impl TierImage {
         let (_, mut reader) = Reader::new(bytes, FORMAT)?;
         let mut image: Self = reader.get()?;
         while !reader.is_at_end() {
-            let (id, times): (PartitionId, Times) = reader.get()?;
-            image.partitions.get_mut(&id).ok_or(DecodeError)?.evicted_times = Some(times);
+            match reader.get()? {
+                SKIPPED_MARK => image.skipped.0 = reader.get()?,
+                id => {
+                    image.partitions.get_mut(&id).ok_or(DecodeError)?.evicted_times =
+                        Some(reader.get()?)
+                }
+            }
         }
         Ok(image)
     }

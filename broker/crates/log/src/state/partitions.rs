@@ -7,6 +7,7 @@ use std::ops::Range;
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use crate::format::checkpoint::PartitionImage;
+use crate::state::tail::Tail;
 use crate::step::{PartitionBounds, Retention, Tiering};
 
 /// A batch in the tail cache: offsets from `base` up to `next`, and its place in a commit.
@@ -86,6 +87,8 @@ pub struct Partition {
     pub local_start: Offset,
     /// Local start in the latest lane checkpoint, which may not be committed yet.
     pub local_start_announced: Offset,
+    /// Covers the offsets that are corrupt on the disks, and are therefore read from the history.
+    pub corrupt: Option<Box<Range<Offset>>>,
     pub next_offset: Offset,
     pub committed_end: Offset,
     /// Used by recovery: LSN of the last entry found for this partition.
@@ -110,6 +113,7 @@ impl Partition {
             tiering: Tiering::Backup,
             local_start: Offset(0),
             local_start_announced: Offset(0),
+            corrupt: None,
             next_offset: Offset(0),
             committed_end: Offset(0),
             seen_lsn: Lsn(0),
@@ -125,7 +129,26 @@ impl Partition {
         self.deleted && self.bytes == 0
     }
 
+    pub fn add_corrupt(&mut self, offsets: Range<Offset>) {
+        let known = self.corrupt.get_or_insert_with(|| Box::new(offsets.clone()));
+        **known = known.start.min(offsets.start)..known.end.max(offsets.end);
+    }
+
     /// Whether a read of this offset goes to the bucket.
+    #[inline]
+    pub fn is_read_from_bucket(&self, offset: Offset, tail: &Tail) -> bool {
+        self.is_in_bucket(offset) || self.corrupt_end(offset, tail).is_some()
+    }
+
+    /// The end of the corrupt offsets from this one on, as far as the history has them.
+    #[inline]
+    pub fn corrupt_end(&self, offset: Offset, tail: &Tail) -> Option<Offset> {
+        let corrupt = self.corrupt.as_ref()?;
+        let end = corrupt.end.min(tail.upkeep.tier.as_ref()?.partition(self.id).history_end);
+        (corrupt.start.max(self.log_start)..end).contains(&offset).then_some(end)
+    }
+
+    /// Whether only the bucket has this offset.
     #[inline]
     pub fn is_in_bucket(&self, offset: Offset) -> bool {
         offset < self.local_start_announced && offset >= self.log_start

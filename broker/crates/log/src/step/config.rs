@@ -1,5 +1,7 @@
 //! The settings of one log. [`LogConfig::check`] verifies them once, so that the rest of the log can rely on them.
 
+use std::sync::Arc;
+
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{
@@ -65,11 +67,14 @@ pub struct BucketAccess {
     pub bucket: Bucket,
     /// The generation of the cluster's claim. `None`: the log may only read.
     pub generation: Option<u64>,
-    /// Changes when an empty bucket replaces a lost one.
+    /// Names the bucket, and its copies.
     pub founder: ClusterId,
     pub may_evict: bool,
     /// All brokers can read the times of evicted batches in a lane checkpoint.
     pub may_list_times: bool,
+    /// All brokers can read the roots and lane checkpoints that a repair relies on.
+    pub may_repair: bool,
+    pub repair: Option<Arc<RepairOrder>>,
     /// Local retention of the partitions without their own, in ms.
     pub local_age_ms: u64,
     /// Size at which a pack is stored. An upload holds up to twice as much memory.
@@ -78,6 +83,23 @@ pub struct BucketAccess {
     pub bytes_per_second: u64,
     /// Interval at which the leader looks for expired records and dead objects in the bucket.
     pub upkeep_every: Nanos,
+}
+
+/// The controller's order to some lanes to repair their roots.
+#[derive(Debug)]
+pub struct RepairOrder {
+    /// Each leader does one repair in a round. 0: the next round has not begun.
+    pub round: u64,
+    pub lanes: Vec<LaneId>,
+    /// The nonces of the objects that were found missing or damaged.
+    pub suspects: Vec<u64>,
+}
+
+impl BucketAccess {
+    /// `None` unless this lane has a known defect.
+    pub(crate) fn repair_of(&self, lane: LaneId) -> Option<&RepairOrder> {
+        self.repair.as_deref().filter(|order| order.lanes.contains(&lane))
+    }
 }
 
 /// One flat list, since these are independent settings, and most places need only one or two of them.

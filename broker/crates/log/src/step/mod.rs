@@ -24,7 +24,7 @@ mod settings;
 mod ticks;
 
 pub use common::{Common, Purpose};
-pub use config::{BucketAccess, Compaction, LogConfig, Retention, Thinning, Tiering};
+pub use config::{BucketAccess, Compaction, LogConfig, RepairOrder, Retention, Thinning, Tiering};
 pub use counters::LogCounters;
 pub use event::{
     AppendError, Appended, Body, ColdSource, CopyError, LaneRead, LoadId, Located, LogEvent,

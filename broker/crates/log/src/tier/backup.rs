@@ -9,7 +9,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
 use corelog_history::inspection::Defect;
-use corelog_history::{Bucket, Catalog, Extent, LaneFolder, ObjectId, PackRef, Root, entries};
+use corelog_history::{
+    Bucket, Catalog, Extent, LaneFolder, ObjectId, PackRef, Root, confirmed, entries,
+    rebuild_backup,
+};
 use corelog_protocol::batch::BATCH_HEADER_BYTES;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
@@ -40,18 +43,35 @@ struct Hole {
 /// Returns the catalogs of the backup, the oldest first.
 ///
 /// # Errors
-/// The root is unreadable, or the bucket fails.
+/// The root is unreadable and the packs do not make up for it, or the bucket fails.
 pub async fn load_catalogs(
     bucket: &Bucket,
     folder: LaneFolder,
     tier: &TierImage,
 ) -> Result<Vec<Listed>, BucketError> {
+    let listed = match load_listed(bucket, folder, tier).await {
+        Ok(listed) if listed.iter().all(Result::is_ok) => return Ok(listed),
+        Err(error) if error.kind == BucketErrorKind::Unavailable => return Err(error),
+        damaged => damaged,
+    };
+
+    let history_end = |partition| tier.partition(partition).history_end;
+    match rebuild_backup(bucket, &tier.lineage(folder.lane), tier.backup.bytes, history_end).await?
+    {
+        Some(catalogs) => Ok(catalogs.into_iter().map(Ok).collect()),
+        None => listed,
+    }
+}
+
+async fn load_listed(
+    bucket: &Bucket,
+    folder: LaneFolder,
+    tier: &TierImage,
+) -> Result<Vec<Listed>, BucketError> {
     let mut catalogs = Vec::new();
-    for stored in Root::load(bucket, folder, tier.root).await?.backup {
-        match Catalog::load(bucket, folder, &stored).await {
-            Err(error) if error.kind == BucketErrorKind::Unavailable => return Err(error),
-            loaded => catalogs.push(loaded.map_err(|error| (stored.object.id, error))),
-        }
+    for stored in confirmed(async || Root::load(bucket, folder, tier.root).await).await??.backup {
+        let loaded = confirmed(async || Catalog::load(bucket, folder, &stored).await).await?;
+        catalogs.push(loaded.map_err(|error| (stored.object.id, error)));
     }
     Ok(catalogs)
 }
@@ -151,7 +171,7 @@ impl Stretch {
         let (object, error) = self.cause.clone().filter(|_| !self.holes.is_empty())?;
         let offsets: Vec<_> =
             self.holes.iter().map(|hole| (hole.partition, hole.offsets.clone())).collect();
-        Some(Defect { lane, object, error, partition_count: offsets.len(), offsets })
+        Some(Defect { lane, object, error, partition_count: offsets.len(), offsets, is_lost: true })
     }
 
     /// Returns the batches and the lost marks in the order of LSNs. `time`: the append time of the marks.

@@ -7,29 +7,42 @@
 
 use std::sync::Arc;
 
-use corelog_base::io::bucket::BucketErrorKind;
+use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
-use super::uploader::{UploadFailure, Uploader};
+use super::evicted_times;
+use super::uploader::Uploader;
 use super::view::LogView;
-use super::{evicted_times, rewind};
 use crate::format::tier::TierImage;
 use crate::state::partitions::Partition;
 use crate::step::{BucketAccess, Common, Tiering};
 
 /// The image for the leader's next lane checkpoint: with the result of an upload, and with new local starts.
+#[derive(Default)]
+pub struct NextImage {
+    pub image: Option<Arc<TierImage>>,
+    /// Records are due, and may leave once the uploader has seen that the root still exists.
+    pub awaits_root_check: bool,
+}
+
 /// `time` is the lane's time.
 pub fn next_tier_image(
     uploader: &Uploader,
     common: &Common,
     log: LogView<'_>,
     time: i64,
-) -> Option<Arc<TierImage>> {
-    let mut image = uploader.proposed().or(log.tail.upkeep.tier.as_ref()).cloned()?;
+    now: Monotonic,
+) -> NextImage {
+    let Some(mut image) = uploader.proposed().or(log.tail.upkeep.tier.as_ref()).cloned() else {
+        return NextImage::default();
+    };
 
-    let access = common.config.bucket.as_ref();
-    let Some(access) = access.filter(|access| may_evict(uploader, access, &image)) else {
-        return Some(image);
+    // An upload in progress has a copy of the image, which would take the local starts back.
+    let may_evict = |access: &&BucketAccess| {
+        access.may_evict && access.founder == image.founder && !uploader.is_uploading()
+    };
+    let Some(access) = common.config.bucket.as_ref().filter(may_evict) else {
+        return NextImage { image: Some(image), awaits_root_check: false };
     };
 
     let forced_end = forced_eviction_end(common, log);
@@ -47,6 +60,9 @@ pub fn next_tier_image(
         let cutoff = time.saturating_sub_unsigned(age_ms.unwrap_or(access.local_age_ms));
         let due = due_for_eviction(log, partition, cutoff, bytes, forced_end).min(limit);
         if due > start {
+            if !uploader.trusts_root(common, log, now) {
+                return NextImage { image: Some(image), awaits_root_check: true };
+            }
             let listed = Arc::make_mut(&mut image).partitions.entry(partition.id).or_default();
             let times = evicted_times::after_eviction(log.segments, partition, listed, due);
             listed.evicted_times = times.filter(|_| access.may_list_times);
@@ -55,22 +71,7 @@ pub fn next_tier_image(
             listed.end = listed.end.max(due);
         }
     }
-    Some(image)
-}
-
-/// Whether local starts may move in this image.
-fn may_evict(uploader: &Uploader, access: &BucketAccess, image: &TierImage) -> bool {
-    // An upload in progress has a copy of the image, which would take the local starts back.
-    if !access.may_evict || uploader.is_uploading() {
-        return false;
-    }
-
-    // The disks may have the last copy: the bucket was replaced, or objects are missing or damaged.
-    let is_root_in_doubt = matches!(
-        uploader.failure(),
-        Some(UploadFailure::Bucket(error)) if error.kind != BucketErrorKind::Unavailable
-    );
-    access.founder == image.founder && !rewind::is_due(image, access) && !is_root_in_doubt
+    NextImage { image: Some(image), awaits_root_check: false }
 }
 
 /// End of the partition's batches in the sealed segments that it need not keep.

@@ -17,7 +17,7 @@
 //! | cut | The LSN at which a *restore point*, a consistent copy of the whole cluster, has this lane. |
 //! | chain | The lane's series of roots in one bucket. Its random number names their folder. |
 //! | generation | The number of the cluster's *claim*, its right to write to the bucket. |
-//! | rewind | Takes local records off the history after a loss of objects, so that they are uploaded again. |
+//! | repair | Makes a new root after a loss of objects, from the other objects and from the disk. |
 //!
 //! Read `uploader` first, then `scan` and `eviction`. `restore` makes segments from a restore
 //! point. Evicted records are served by `read/bucket`, and expire in `retention/bucket.rs`.
@@ -27,14 +27,14 @@
 mod backup;
 mod evicted_times;
 mod eviction;
+mod repair;
 mod restore;
-mod rewind;
 mod scan;
 mod uploader;
 mod usage;
 mod view;
 
-pub use eviction::next_tier_image;
+pub use eviction::{NextImage, next_tier_image};
 pub use restore::{LaneRestore, RestoreTarget, RestoredFile};
 pub use uploader::{CutProgress, UploadFailure, UploadHandler, Uploader};
 pub use usage::UsageCount;

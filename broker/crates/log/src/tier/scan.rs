@@ -10,16 +10,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_history::point::LanePoint;
 use corelog_history::{
     AbortedRanges, CatalogRef, Job, LogStarts, PackBuilder, Root, StoredPack, Upload, entries,
+    find_copies,
 };
-use corelog_protocol::entry::{EntryHeader, EntryKind};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 
+use super::view::LogView;
 use crate::format::checkpoint;
 use crate::format::checkpoint::CheckpointImage;
 use crate::format::tier::{Backup, TierImage};
@@ -61,6 +64,8 @@ pub struct Scan {
     allowed_at: Monotonic,
     /// A lane with one copy gives up entries up to this LSN if they are unreadable, since an earlier scan has failed there.
     suspect: Option<Lsn>,
+    /// The bucket has no copy of this entry, which is marked as lost.
+    without_copy: Option<Lsn>,
 }
 
 #[derive(Debug)]
@@ -92,6 +97,16 @@ enum Wait {
     Put(Destination, Job<Result<StoredPack, BucketError>>),
     /// The log cannot read this entry.
     Unreadable(Lsn),
+    /// A renewal takes corrupt entries from the objects that it replaces.
+    Copies(Corrupt, Job<Result<Vec<(EntryHeader, Bytes)>, BucketError>>),
+}
+
+/// The entries at the scan's position that the disks have lost.
+#[derive(Clone, Copy, Debug)]
+enum Corrupt {
+    /// One batch, which has kept its header.
+    Marked(EntryHeader),
+    UpTo(Lsn),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -145,6 +160,7 @@ impl Scan {
             pace: Pace::default(),
             allowed_at: Monotonic(0),
             suspect,
+            without_copy: None,
         }
     }
 
@@ -191,6 +207,12 @@ impl Scan {
             Wait::Nothing => {}
             Wait::Read(_) => return Ok(ScanState::Running),
             Wait::Unreadable(lsn) => return Ok(ScanState::Unreadable(*lsn)),
+            Wait::Copies(corrupt, job) => {
+                let Some(copies) = job.poll() else { return Ok(ScanState::Running) };
+                let corrupt = *corrupt;
+                self.wait = Wait::Nothing;
+                self.on_copies(cx, corrupt, &copies?);
+            }
             Wait::Put(destination, job) => {
                 let Some(stored) = job.poll() else { return Ok(ScanState::Running) };
                 let destination = *destination;
@@ -284,13 +306,19 @@ impl Scan {
                 {
                     continue;
                 }
-                self.position = header.next_lsn().min(self.end);
-                let Some(destination) = self.choose(cx.partitions, &header, keeps_all) else {
-                    continue;
-                };
+                let body = &entry[ENTRY_HEADER_BYTES..][..header.body_len as usize];
+                if matches!(self.wait, Wait::Copies(..))
+                    || header.is_lost(body)
+                        && self.without_copy != Some(header.lsn)
+                        && self.look_for_copies(header.lsn, Corrupt::Marked(header))
+                {
+                    break;
+                }
 
-                self.packs(destination).open.push(&header, entry);
-                self.first_offsets.entry(header.partition).or_insert(header.base_offset);
+                self.position = header.next_lsn().min(self.end);
+                if !self.add(cx.partitions, &header, entry, keeps_all) {
+                    continue;
+                }
                 if self.is_renewal() || cx.io.now.wall.0.saturating_sub(header.append_time) > OLD_MS
                 {
                     old_bytes += entry.len() as u64;
@@ -320,8 +348,77 @@ impl Scan {
         let is_file_lost = segments.sealed_with(lsn).is_none();
         let next = next_segment.filter(|_| is_file_lost).unwrap_or(lsn.next());
 
-        self.position = next.min(self.end);
         self.suspect = self.suspect.max(Some(next));
+        if !self.look_for_copies(lsn, Corrupt::UpTo(next.min(self.end))) {
+            self.position = next.min(self.end);
+        }
+    }
+
+    /// Begins to search the bucket for the entries from this LSN on. Returns false if it cannot have them.
+    fn look_for_copies(&mut self, from: Lsn, corrupt: Corrupt) -> bool {
+        let Some(root) = self.image.root.filter(|_| self.is_renewal()) else { return false };
+        let end = match corrupt {
+            Corrupt::Marked(header) => header.next_lsn(),
+            Corrupt::UpTo(end) => end,
+        };
+
+        let mut job = Job::new(find_copies(self.upload.index(root), from.max(self.position)..end));
+        assert!(job.poll().is_none(), "the first poll only asks for the root");
+        self.wait = Wait::Copies(corrupt, job);
+        true
+    }
+
+    fn on_copies(
+        &mut self,
+        cx: &ReadContext<'_, '_>,
+        corrupt: Corrupt,
+        copies: &[(EntryHeader, Bytes)],
+    ) {
+        // A copy from before compaction may have a value whose tombstone is gone by now.
+        let has_tombstones = |header: &EntryHeader| {
+            let point = cx.tail.upkeep.compaction(header.partition);
+            let is_only_expired = cx
+                .partitions
+                .get(header.partition)
+                .is_some_and(|partition| partition.tiering != Tiering::Backup);
+            is_only_expired || point.is_none_or(|point| header.base_offset.0 >= point.tombstone_end)
+        };
+
+        for (header, entry) in copies {
+            let is_usable = match corrupt {
+                Corrupt::Marked(lost) => {
+                    let has_same_place =
+                        EntryHeader { body_len: lost.body_len, body_crc: lost.body_crc, ..*header }
+                            == lost;
+                    *header == lost || has_same_place && has_tombstones(header)
+                }
+                Corrupt::UpTo(_) => has_tombstones(header),
+            };
+            if is_usable {
+                self.add(cx.partitions, header, entry, false);
+                self.position = header.next_lsn();
+            }
+        }
+        match corrupt {
+            Corrupt::Marked(lost) => self.without_copy = Some(lost.lsn),
+            Corrupt::UpTo(end) => {
+                self.position = copies.last().map_or(end, |(last, _)| last.next_lsn())
+            }
+        }
+    }
+
+    /// Puts an entry into its pack. Returns false if the bucket does not need it.
+    fn add(
+        &mut self,
+        partitions: &Partitions,
+        header: &EntryHeader,
+        entry: &[u8],
+        keeps_all: bool,
+    ) -> bool {
+        let Some(destination) = self.choose(partitions, header, keeps_all) else { return false };
+        self.packs(destination).open.push(header, entry);
+        self.first_offsets.entry(header.partition).or_insert(header.base_offset);
+        true
     }
 
     /// Decides where an entry goes, and notes that in the image. `None`: the bucket does not need it.
@@ -373,15 +470,22 @@ impl Scan {
         mut self,
         lane: LaneId,
         generation: u64,
-        transactions: &Transactions,
+        log: LogView<'_>,
+        access: &BucketAccess,
         starts: LogStarts,
         now: Wall,
     ) -> impl Future<Output = Result<Uploaded, BucketError>> + use<> {
-        let aborted = self.aborted_ranges(transactions);
+        let aborted = self.aborted_ranges(&log.tail.transactions);
+        let open = log.open_transactions(&self.image);
+        let may_repair = access.may_repair;
 
         async move {
             let mut root = self.upload.load_root(self.image.root, generation).await?;
             self.extend_catalogs(&mut root, &aborted, &starts).await?;
+            // A starting broker may not know the cluster version yet, but the root shows it.
+            if may_repair || root.open.is_some() {
+                root.open = Some(open);
+            }
 
             let Self { goal, mut image, mut upload, position, .. } = self;
             match (&goal, &mut image.renewal) {
@@ -389,7 +493,9 @@ impl Scan {
                 _ => image.uploaded_end = position,
             }
             complete_renewal(&mut image, &mut root, now);
+            let previous = image.root;
             publish(&mut upload, &mut image, &root).await?;
+            upload.confirm(previous).await?;
 
             let image = Arc::new(image);
             let (Goal::Cut(mut state), Some(root)) = (goal, image.root) else {
@@ -457,6 +563,7 @@ fn complete_renewal(image: &mut TierImage, root: &mut Root, now: Wall) {
     };
 
     root.backup = std::mem::take(&mut root.next_backup);
+    root.spare.clear();
     let bytes = pack_bytes(&root.backup);
     let generation = renewal.generation;
     let erased = renewal.erased;

@@ -2,7 +2,7 @@
 //! uploaded, and how full the disks are.
 
 use corelog_base::planted::{Bug, is_planted};
-use corelog_protocol::ids::{Epoch, Lsn};
+use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId};
 
 use crate::clean::Cleaner;
 use crate::clean::erase::ErasureState;
@@ -89,6 +89,24 @@ impl<'a> LogView<'a> {
         let wanted =
             config.reserve_bytes + 2 * config.segment_bytes + self.segments.stored_bytes() / 2;
         common.free_bytes.is_some_and(|free| free < wanted) || self.is_disk_full()
+    }
+
+    /// The first offset of each partition whose transaction has no marker in this image, unless it has committed.
+    pub fn open_transactions(&self, image: &TierImage) -> Vec<(PartitionId, Offset)> {
+        let transactions = &self.tail.transactions;
+        let mut open = Vec::new();
+        for partition in self.partitions.existing() {
+            let listed = image.partition(partition.id);
+            let aborted =
+                transactions.aborted_in(partition.id).filter(|range| range.last >= listed.end);
+            let first = aborted
+                .map(|range| range.first)
+                .fold(transactions.stable_end(partition), Offset::min);
+            if first < listed.history_end {
+                open.push((partition.id, first));
+            }
+        }
+        open
     }
 
     /// The erasure in progress, unless the bucket has completed it.

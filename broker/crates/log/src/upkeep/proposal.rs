@@ -8,7 +8,7 @@ use crate::format::checkpoint::CheckpointImage;
 use crate::format::upkeep::CompactionPoint;
 use crate::state::clock::IDLE_MS_MAX;
 use crate::step::Common;
-use crate::tier::{LogView, Uploader, next_tier_image};
+use crate::tier::{LogView, NextImage, Uploader, next_tier_image};
 
 pub struct Proposal {
     points: Vec<CompactionPoint>,
@@ -16,6 +16,8 @@ pub struct Proposal {
     bucket: BucketNeeds,
     /// The lane's time, in ms since the Unix epoch.
     time: i64,
+    /// See [`NextImage`].
+    pub awaits_root_check: bool,
 }
 
 impl Proposal {
@@ -28,8 +30,10 @@ impl Proposal {
     ) -> Self {
         // The bucket comes first, since compaction must keep what that still lacks.
         let config = &common.config;
+        let NextImage { image, awaits_root_check } =
+            next_tier_image(uploader, common, log, time, now);
         let bucket = BucketNeeds {
-            image: next_tier_image(uploader, common, log, time),
+            image,
             // A lane with an image and no access runs on metadata that is out of date.
             may_write: config.bucket.as_ref().is_none_or(|access| access.generation.is_some()),
             is_uploading: uploader.is_uploading(),
@@ -37,7 +41,7 @@ impl Proposal {
 
         let LogView { compactor, tail, partitions, .. } = log;
         let planner = RoundPlanner { config, compactor, tail, bucket: &bucket, time, now };
-        Self { points: planner.next_points(partitions), bucket, time }
+        Self { points: planner.next_points(partitions), bucket, time, awaits_root_check }
     }
 
     /// Whether the lane checkpoint would decide something, or let a cleaner go further.

@@ -1,11 +1,13 @@
 //! Lets the bucket's answers reach uploads, retention and reads, and takes the lane's part of a
 //! restore point. `crate::tier` does the work.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_base::io::time::{Monotonic, Now};
+use corelog_history::cut::RootReport;
 use corelog_history::usage::Usage;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::Log;
 use crate::retention::bucket::BucketExpiry;
@@ -84,6 +86,29 @@ impl Log {
     /// The bytes of each partition in the bucket, up to a minute old. `None` while they are being counted.
     pub fn bucket_usage(&mut self, now: Monotonic) -> Option<Rc<Usage>> {
         self.bucket_usage.request(&self.common.config, self.tail.upkeep.tier.as_deref(), now)
+    }
+
+    /// The leader's answer to the controller.
+    pub fn root_report(&self) -> RootReport {
+        self.uploader.report(self.common.config.lane, self.view(), self.bucket_reads.alarm())
+    }
+
+    /// A read has found these offsets lost. Returns true if the history may have them, and so serves
+    /// the next read.
+    pub fn fall_back_to_bucket(&mut self, partition: PartitionId, lost: Range<Offset>) -> bool {
+        let (Some(image), Some(at)) = (&self.tail.upkeep.tier, self.partitions.find(partition))
+        else {
+            return false;
+        };
+        let history_end = image.partition(partition).history_end;
+        let partition = &mut self.partitions.list[at as usize];
+
+        let end = lost.end.min(history_end).min(self.tail.transactions.stable_end(partition));
+        let is_new = lost.start < end && !partition.is_read_from_bucket(lost.start, &self.tail);
+        if is_new {
+            partition.add_corrupt(lost.start..end);
+        }
+        is_new
     }
 
     /// Uploads the backlog. Returns true once the rest can be uploaded at short notice.

@@ -102,8 +102,8 @@ impl Log {
         } = self;
         let log =
             LogView { lifecycle, replica, tail, partitions, segments, writer, compactor, cleaner };
-        let Self { uploader, common, reads, retention, ticks, .. } = self;
-        UploadHandler { uploader, common, reads, retention, ticks, log }
+        let Self { uploader, common, reads, ticks, .. } = self;
+        UploadHandler { uploader, common, reads, ticks, log }
     }
 
     fn view(&self) -> LogView<'_> {

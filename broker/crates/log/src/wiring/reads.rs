@@ -63,7 +63,7 @@ impl Log {
         let Some(at) = self.partitions.find_existing(partition, partition_at) else {
             return Read::UnknownPartition;
         };
-        if self.partitions.list[at as usize].is_in_bucket(offset) {
+        if self.partitions.list[at as usize].is_read_from_bucket(offset, &self.tail) {
             let (bucket_reads, mut cx) = self.reading_bucket(io);
             return bucket_reads.read(&mut cx, partition, offset, bytes_max, pieces);
         }
@@ -102,7 +102,7 @@ impl Log {
     ) -> Option<ColdSource> {
         let at = self.partitions.find_existing(partition, partition_at)?;
         let partition = &self.partitions.list[at as usize];
-        if partition.is_in_bucket(offset) {
+        if partition.is_read_from_bucket(offset, &self.tail) {
             return self.lifecycle.is_recovered().then_some(ColdSource::Bucket);
         }
 
@@ -336,7 +336,9 @@ impl Log {
     ) -> bool {
         self.tail.upkeep.tier.is_some() && {
             let at = self.partitions.find_existing(partition, partition_at);
-            at.is_some_and(|at| self.partitions.list[at as usize].is_in_bucket(offset))
+            at.is_some_and(|at| {
+                self.partitions.list[at as usize].is_read_from_bucket(offset, &self.tail)
+            })
         }
     }
 

@@ -116,6 +116,9 @@ impl Log {
         }
 
         let proposal = Proposal::new(&self.common, self.view(), &self.uploader, time, now);
+        if proposal.awaits_root_check {
+            self.uploader.ask_for_root_check(now);
+        }
         let is_due = is_urgent || proposal.is_needed(self.view(), &self.uploader);
         if is_due && let Some(lsn) = self.checkpoints().append_proposal(io, proposal) {
             self.uploader.on_root_appended(&mut self.common, lsn);

@@ -2,7 +2,10 @@
 //! common mistakes are found here, and get their next step.
 
 use corelog_api::Refusal;
-use corelog_controller::bucket::{BucketChange, BucketCondition, BucketRecord, BucketSettings};
+use corelog_base::limits::CLUSTER_VERSION_0_5;
+use corelog_controller::bucket::{
+    BucketChange, BucketCondition, BucketRecord, BucketSettings, DefectStage,
+};
 use corelog_controller::{Change, State};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::{BucketAction, BucketOperate};
@@ -28,17 +31,36 @@ const BAD_SETTINGS: Refusal = invalid(
 const NOT_DAMAGED: Refusal =
     invalid("no loss is known: `corelog bucket verify` looks for missing and corrupt objects");
 
+const IS_REPAIRING: Refusal = invalid(
+    "the cluster is still searching for other copies: wait until `corelog bucket status` names the lost records",
+);
+
+const NO_CLAIM: Refusal = invalid(
+    "the cluster's claim is missing, so the loss is unknown: check the mount or the endpoint, and \
+     then run `corelog bucket attach URL --take-over`",
+);
+
+const NEEDS_UPGRADE: Refusal =
+    invalid("the cluster first has to repair the bucket, and that needs `corelog cluster upgrade`");
+
 const fn invalid(message: &'static str) -> Refusal {
     Refusal::new(ErrorCode::InvalidConfig, message)
 }
 
 pub(crate) fn change(state: &State, operate: &BucketOperate) -> Result<Change, Refusal> {
+    let is_upgraded = state.settings().version >= CLUSTER_VERSION_0_5;
+    if operate.takes_over && !is_upgraded && state.bucket().is_some_and(BucketRecord::is_emptied) {
+        return Err(NEEDS_UPGRADE);
+    }
+
     let change = match (operate.action, state.bucket()) {
         (BucketAction::Attach, record) => attachment(record, operate)?,
         (_, None) => return Err(NO_BUCKET),
-        (BucketAction::AcceptLoss, Some(record)) if record.is_emptied() => BucketChange::AcceptLoss,
         (
-            BucketAction::Checkpoint | BucketAction::Verify | BucketAction::AcceptLoss,
+            BucketAction::Checkpoint
+            | BucketAction::Verify
+            | BucketAction::AcceptLoss
+            | BucketAction::Recheck,
             Some(record),
         ) if !record.is_owner() => {
             return Err(NOT_OWNER);
@@ -48,12 +70,24 @@ pub(crate) fn change(state: &State, operate: &BucketOperate) -> Result<Change, R
         (BucketAction::Hold, _) => BucketChange::Hold { is_held: true },
         (BucketAction::Release, _) => BucketChange::Hold { is_held: false },
         (BucketAction::Detach, _) => BucketChange::Detach,
-        (BucketAction::AcceptLoss, Some(record)) => match record.inspections.condition {
-            BucketCondition::Damaged { .. } => BucketChange::AcceptLoss,
-            BucketCondition::Unchecked | BucketCondition::Intact => return Err(NOT_DAMAGED),
+        (BucketAction::Recheck, Some(record)) => {
+            stage_of_defects(record)?;
+            BucketChange::Recheck
+        }
+        (BucketAction::AcceptLoss, Some(record)) => match stage_of_defects(record)? {
+            DefectStage::Lost => BucketChange::GiveUpLost,
+            _ => return Err(IS_REPAIRING),
         },
     };
     Ok(Change::Bucket { change })
+}
+
+fn stage_of_defects(record: &BucketRecord) -> Result<DefectStage, Refusal> {
+    match &record.inspections.condition {
+        _ if record.is_emptied() => Err(NO_CLAIM),
+        BucketCondition::Damaged { .. } => Err(NEEDS_UPGRADE),
+        condition => condition.defects().map(|defects| defects.stage).ok_or(NOT_DAMAGED),
+    }
 }
 
 fn attachment(

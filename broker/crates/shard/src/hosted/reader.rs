@@ -83,6 +83,7 @@ impl Reader {
         if let Read::Waiting(id) = read {
             lane.await_read(id, owner);
         }
+        let read = lane.fall_back_to_bucket(partition, read);
         *self = Self::after(cx, lane, partition, from, read, &pieces);
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
@@ -110,6 +111,11 @@ impl Reader {
     /// Starts no read for a moment.
     pub fn pause(&mut self, now: Monotonic) {
         *self = Self::Paused { until: now + PAUSE };
+    }
+
+    /// Whether this is the running read of a partition's batches.
+    pub fn awaits(&self, wanted: PartitionId, read: ReadId) -> bool {
+        matches!(*self, Self::Reading { partition, id, .. } if partition == wanted && id == read)
     }
 
     /// A read from the disk is complete. It may be that of an earlier leadership.

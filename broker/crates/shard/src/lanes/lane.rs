@@ -10,7 +10,7 @@ use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::view::View;
 use corelog_health::report::Fault;
-use corelog_log::{Appended, LoadId, Log, LossKind, LostFile, ReadId};
+use corelog_log::{Appended, LoadId, Log, LossKind, LostFile, Read, ReadId};
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset, PartitionId};
 use corelog_protocol::produce::StageTimes;
 use corelog_protocol::{Durability, ErrorCode};
@@ -316,6 +316,16 @@ impl Lane {
     /// A reader has met records that no replica has.
     pub fn add_lost_range(&mut self, partition: PartitionId, offsets: Range<Offset>) {
         self.lost.add(partition, offsets);
+    }
+
+    /// Turns a loss on the disks into a retriable failure, if the bucket serves the next read.
+    pub fn fall_back_to_bucket(&mut self, partition: PartitionId, read: Read) -> Read {
+        let lost = match read {
+            Read::Corrupt { from, to } if !self.is_replicated() => from..to,
+            Read::MarkedLost { from, to } => from..to,
+            _ => return read,
+        };
+        if self.log.fall_back_to_bucket(partition, lost) { Read::Failed } else { read }
     }
 
     /// The lost ranges that have not expired yet, for the health report.

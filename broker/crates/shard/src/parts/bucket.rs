@@ -3,13 +3,14 @@
 //! A message for another broker goes through shard 0 of both. Any message may be lost.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketResult};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_history::cut::{CutAddress, CutMessage};
-use corelog_log::BucketAccess;
+use corelog_log::{BucketAccess, RepairOrder};
 use corelog_protocol::ids::{BrokerId, ShardId};
 
 use super::Parts;
@@ -46,12 +47,21 @@ fn read_bytes(result: &BucketResult) -> usize {
 pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
     let record = cx.view.state().bucket().filter(|record| record.generation > 0)?;
     let upkeep_every = Nanos(cx.config.retention_every.0.saturating_mul(UPKEEP_TICKS));
+    let is_upgraded = cx.view.state().settings().version >= CLUSTER_VERSION_0_5;
+    let repair = record.inspections.condition.defects().map(|defects| RepairOrder {
+        round: defects.round,
+        lanes: defects.lanes.clone(),
+        suspects: defects.objects.clone(),
+    });
+
     Some(BucketAccess {
         bucket: cx.bucket.at(&record.url).without(&record.inspections.accepted),
         generation: record.is_owner().then_some(record.generation),
         founder: record.founder,
         may_evict: record.may_evict(),
-        may_list_times: cx.view.state().settings().version >= CLUSTER_VERSION_0_5,
+        may_list_times: is_upgraded,
+        may_repair: is_upgraded,
+        repair: repair.map(Arc::new),
         local_age_ms: record.settings.local_retention_ms,
         pack_bytes: pack_bytes(cx),
         bytes_per_second: cx.view.state().settings().copy_bytes_per_second,
@@ -134,13 +144,13 @@ impl Parts {
                 // If this fails, the keeper proposes it again.
                 _ = self.propose(cx, Proposer::Unattended, command);
             }
-            if orders.steps.is_empty() {
+            if orders.messages.is_empty() {
                 return;
             }
 
-            for (address, step) in orders.steps {
+            for (address, message) in orders.messages {
                 if let Some(leader) = cx.view.lane(address.lane).and_then(|lane| lane.leader_id()) {
-                    self.send_cut(cx, leader, address, CutMessage::Do(step));
+                    self.send_cut(cx, leader, address, message);
                 }
             }
         }
@@ -153,14 +163,14 @@ impl Parts {
         address: CutAddress,
         message: CutMessage,
     ) {
-        let is_step = matches!(message, CutMessage::Do(_));
+        let is_request = message.is_request();
         self.send_cut(
             cx,
-            if is_step { cx.view.me() } else { address.controller },
+            if is_request { cx.view.me() } else { address.controller },
             address,
             message,
         );
-        if !is_step {
+        if !is_request {
             self.run_keeper(cx);
         }
     }
@@ -174,9 +184,11 @@ impl Parts {
         message: CutMessage,
     ) {
         let is_local = to == cx.view.me();
-        let shard = match message {
-            CutMessage::Do(_) if is_local => cx.view.lane_shard(address.lane, cx.config.layout()),
-            _ => ShardId(0),
+        let is_for_lane = is_local && message.is_request();
+        let shard = if is_for_lane {
+            cx.view.lane_shard(address.lane, cx.config.layout())
+        } else {
+            ShardId(0)
         };
 
         if shard != cx.config.shard {
@@ -192,6 +204,12 @@ impl Parts {
                 self.cuts.on_step(cx, &mut self.lanes, &mut self.coordinators, &address, step);
             if let Some(answer) = answer {
                 self.send_cut(cx, address.controller, address, answer);
+            }
+        } else if message == CutMessage::AskRoot {
+            let lane = self.lanes.index_of(address.lane).map(|index| &self.lanes[index]);
+            if let Some(lane) = lane.filter(|lane| lane.serves_as_leader()) {
+                let report = lane.log().root_report();
+                self.send_cut(cx, address.controller, address, CutMessage::Root(report));
             }
         } else if let Some(controller) = &mut self.controller {
             controller.on_cut_answer(&address, message);

@@ -215,7 +215,7 @@ impl Parts {
         match self.lanes[lane].take_read_owner(read) {
             Some(ReadOwner::Fetch(id)) => self.on_fetch_read(cx, id, answer, pieces),
             Some(ReadOwner::Queues(partition)) => {
-                self.queues.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)
+                self.queues.on_read(cx, &mut self.lanes[lane], partition, read, answer, pieces)
             }
             Some(ReadOwner::Groups(partition)) => {
                 self.groups.on_read(cx, &self.lanes[lane], partition, read, answer, pieces)

@@ -2,7 +2,6 @@
 //! detaches the bucket for a moment.
 
 use corelog::engine::AdminRequest;
-use corelog_controller::bucket::BucketRecord;
 use corelog_protocol::message::{BucketAction, BucketOperate};
 
 use crate::bucket::BUCKET_URL;
@@ -12,15 +11,20 @@ const PAUSE_MAX: u64 = 500_000_000;
 
 pub fn work(cx: &mut Cx, client: usize) {
     let Some(plan) = cx.plan().bucket else { return };
-    let is_attached = cx.latest_metadata().bucket().is_some_and(BucketRecord::is_in_use);
+    let is_attached = cx
+        .latest_metadata()
+        .bucket()
+        .is_some_and(|record| record.is_in_use() && !(record.is_owner() && record.is_emptied()));
 
     let request = match cx.below(24) {
         _ if !is_attached => BucketOperate {
             local_retention_ms: Some(plan.local_retention_ms),
             point_interval_ms: Some(1_000),
             points_kept_ms: Some(plan.points_kept_ms),
+            takes_over: plan.damage_period.is_some(),
             ..BucketOperate::attach(BUCKET_URL)
         },
+        _ if cx.is_ending() && cx.is_bucket_damaged() => BucketOperate::of(BucketAction::Verify),
         _ if cx.is_ending() => return cx.plan_work(client, PAUSE_MAX),
         0 => BucketOperate::of(BucketAction::Detach),
         1..=4 => BucketOperate::of(BucketAction::Verify),

@@ -5,6 +5,7 @@ use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Wall;
 use corelog_history::PendingOrder;
 
+use super::bucket_damage::BucketDamage;
 use super::restores::Points;
 use super::{Action, BrokerAction, WALL_START_MS, World};
 use crate::bucket::{SimBucket, unavailable};
@@ -18,6 +19,7 @@ const LATE_NANOS_MAX: u64 = 20_000_000_000;
 pub(super) struct Store {
     pub objects: SimBucket,
     pub points: Points,
+    pub damage: BucketDamage,
 }
 
 #[derive(Debug)]
@@ -63,6 +65,7 @@ impl World {
         if result.is_ok() {
             let checked = self.check_bucket_order(&order, caller.map(|caller| caller.broker));
             self.check(checked);
+            self.damage_bucket(&order);
         }
         let Some(caller) = caller else { return };
 

@@ -109,6 +109,11 @@ impl Cx<'_> {
         self.world.checks.disks.is_damaged
     }
 
+    /// Whether the bucket has lost objects since its last verification.
+    pub fn is_bucket_damaged(&self) -> bool {
+        self.world.store.damage.is_unverified()
+    }
+
     pub fn check(&mut self, checked: Checked) {
         self.world.check(checked);
     }

@@ -15,6 +15,7 @@ mod aim;
 mod answers;
 mod backups;
 mod bucket;
+mod bucket_damage;
 mod bytes;
 mod clients;
 mod corruption;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_controller::Topic;
-use corelog_controller::bucket::BucketCondition;
+use corelog_controller::bucket::{BucketCondition, Defects};
 use corelog_history::inspection::find_defects;
 use corelog_history::point;
 use corelog_log::PartitionBounds;
@@ -38,8 +38,9 @@ pub(super) struct Points {
     /// For each broker: its count of attempts, and the ends at the beginning of the last one.
     attempts: BTreeMap<usize, (u64, Ends)>,
     samples: Vec<Sample>,
-    /// The points whose order had failed when they arrived. Their objects may be gone.
-    late: BTreeSet<Box<str>>,
+    /// The points whose order had failed when they arrived, or that lasting damage may have hit.
+    /// Their objects may be gone.
+    excused: BTreeSet<Box<str>>,
     stored_at: u64,
 }
 
@@ -68,6 +69,12 @@ fn violation<T>(text: String) -> Result<T, Violation> {
     Err(Violation::new("I30", text))
 }
 
+impl Points {
+    pub fn excuse(&mut self, names: Vec<Box<str>>) {
+        self.excused.extend(names);
+    }
+}
+
 impl World {
     /// Notes when a broker begins a cut.
     pub(super) fn watch_cuts(&mut self, broker: usize) {
@@ -83,8 +90,8 @@ impl World {
     /// `broker` is `None` if it has given up the order.
     pub(super) fn on_point_stored(&mut self, name: &str, broker: Option<usize>) {
         let (time, points) = (self.bucket_time(), &mut self.store.points);
-        let Some(broker) = broker else {
-            points.late.insert(name.into());
+        let Some(broker) = broker.filter(|_| !self.store.damage.is_unverified()) else {
+            points.excused.insert(name.into());
             return;
         };
 
@@ -103,11 +110,11 @@ impl World {
 
     /// I28: all objects of the points in the bucket exist.
     pub(super) fn check_kept_points(&mut self) -> Checked {
-        let late = &self.store.points.late;
+        let excused = &self.store.points.excused;
         let defects = self.store.objects.run(self.bucket_time(), async |bucket| {
             let mut defects = Vec::new();
             for listed in point::list(&bucket).await? {
-                if !late.contains(&*listed.id.name()) {
+                if !excused.contains(&*listed.id.name()) {
                     defects.extend(
                         find_defects(&bucket, &point::read(&bucket, listed.id).await?).await?,
                     );
@@ -129,7 +136,9 @@ impl World {
         }
         let record = self.checks.commits.expired.state().bucket();
         let is_damaged = record.is_none_or(|record| {
-            matches!(record.inspections.condition, BucketCondition::Damaged { .. })
+            let condition = &record.inspections.condition;
+            matches!(condition, BucketCondition::Damaged { .. })
+                || condition.defects().is_some_and(Defects::has_loss)
         });
         if self.lacks_point_since(self.ending.since()) || is_damaged {
             let text = format!("the bucket does not work after the faults: {record:?}");
@@ -145,7 +154,7 @@ impl World {
         let listed =
             objects.run(time, async |bucket| point::list(&bucket).await).unwrap_or_default();
         let kept =
-            listed.iter().filter(|point| !self.store.points.late.contains(&*point.id.name()));
+            listed.iter().filter(|point| !self.store.points.excused.contains(&*point.id.name()));
         let mut choices: Vec<_> = kept.map(|point| PointChoice::Exactly(point.id)).collect();
         if choices.is_empty() {
             // The restore then reports that the bucket has no point.

@@ -7,6 +7,7 @@ mod shelf;
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_history::Index;
+use corelog_history::cut::Alarm;
 use corelog_protocol::ids::{Offset, PartitionId};
 use search::Searches;
 use shelf::Shelf;
@@ -33,6 +34,8 @@ pub struct BucketReads {
     /// The index of the last read, with the time of that read. It keeps the cache of tables and pages.
     index: Option<(Index, Monotonic)>,
     read_failure: Option<(ReadFailure, Monotonic)>,
+    /// The last object that was missing or damaged soon after another failed read, and the time of that.
+    alarm: Option<(Alarm, Monotonic)>,
 }
 
 impl BucketReads {
@@ -46,9 +49,19 @@ impl BucketReads {
         self.read_failure.as_ref().map(|(failure, _)| failure)
     }
 
+    pub fn alarm(&self) -> Option<(Alarm, Monotonic)> {
+        self.read_failure.as_ref().and(self.alarm)
+    }
+
     pub fn advance(&mut self, common: &mut Common, now: Monotonic, is_closing: bool) {
-        let Self { shelf, searches, index, read_failure, .. } = self;
-        let mut on_failure = |failure| *read_failure = Some((failure, now));
+        let Self { shelf, searches, index, read_failure, alarm } = self;
+        let mut on_failure = |failure: ReadFailure| {
+            let is_repeated = read_failure
+                .as_ref()
+                .is_some_and(|(before, _)| before.error.kind == failure.error.kind);
+            *alarm = Alarm::of(&failure.error).filter(|_| is_repeated).map(|alarm| (alarm, now));
+            *read_failure = Some((failure, now));
+        };
 
         shelf.advance(now, &mut common.events, &mut on_failure);
         let mut has_ended = searches.advance(now, &mut on_failure);

@@ -30,6 +30,8 @@ const LOAD_BYTES_MIN: usize = 256 << 10;
 const LOAD_BYTES_MAX: usize = 8 << 20;
 /// Packs that one load reads from. Each needs a request.
 const LOAD_PACKS_MAX: usize = 16;
+/// Extents that one report of a loss covers. Each needs a request, since its pack may be back.
+const LOST_EXTENTS_MAX: usize = 1_024;
 /// Loads of a lane at once. Those of neighboring partitions share their requests.
 const LOADS_MAX: usize = 256;
 /// Partitions of a fetch whose loads are not optional, in each lane.
@@ -454,7 +456,8 @@ impl Load {
         let transactions = &cx.tail.transactions;
 
         // Only a restore leaves an open transaction below the local start, and that ends within moments.
-        let limit = state.local_start_announced.min(transactions.stable_end(state));
+        let end = state.corrupt_end(from, cx.tail).unwrap_or(state.local_start_announced);
+        let limit = end.min(transactions.stable_end(state));
         let aborted = transactions
             .aborted_in(partition)
             .filter(|range| range.first < limit && range.last >= limit)
@@ -514,9 +517,15 @@ impl Load {
                 read => read.map(|bytes| Some((**extent, bytes))),
             }
         });
-        let extents = try_join_all(reads).await?.into_iter().flatten().collect();
+        // A chunk ends in front of a loss. Within it, that would pass for the cleaner's work.
+        let extents: Vec<_> =
+            try_join_all(reads).await?.into_iter().map_while(|read| read).collect();
+        let end = match extents.last() {
+            Some((last, _)) => last.next,
+            None => self.end_of_loss(&index, found.first().0.next).await?,
+        };
 
-        let end = wanted.last().map_or(self.from, |(last, _)| last.next).min(self.limit);
+        let end = end.min(self.limit);
         let mut aborted = self.aborted;
         aborted.extend(
             found.page.aborted.iter().filter(|range| range.first < end && range.last >= self.from),
@@ -534,6 +543,23 @@ impl Load {
             is_read_on: false,
             memory,
         }))
+    }
+
+    /// The first offset from `end` on that is not lost. Consumers are told to go on there.
+    async fn end_of_loss(&self, index: &Index, mut end: Offset) -> Result<Offset, BucketError> {
+        let bucket = index.bucket();
+        for _ in 0..LOST_EXTENTS_MAX {
+            let Some(found) = index.find(self.partition, end, |_| true).await? else { break };
+            let (extent, pack) = found.first();
+            let read = pack.read(bucket, index.folder(), self.partition, extent);
+            if !bucket.is_lost(pack.object)
+                || !read.await.is_err_and(|error| bucket.is_accepted(pack.object, &error))
+            {
+                break;
+            }
+            end = extent.next;
+        }
+        Ok(end)
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::Nanos;
+use corelog_history::cut::Alarm;
 use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::{LaneId, Lsn};
 
@@ -38,6 +39,12 @@ pub struct Failures {
     count: u32,
     /// The highest entry that a scan could not read.
     unreadable: Option<Lsn>,
+    /// An object was missing or damaged since the last success.
+    has_met_defect: bool,
+    /// The last such object, and one that was so twice. Only a repair clears these, since another
+    /// task may succeed without that object.
+    suspect: Option<Alarm>,
+    alarm: Option<Alarm>,
 }
 
 impl Failures {
@@ -47,6 +54,19 @@ impl Failures {
 
     pub fn unreadable(&self) -> Option<Lsn> {
         self.unreadable
+    }
+
+    /// Whether no upload was given up since the last success.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    pub fn has_met_defect(&self) -> bool {
+        self.has_met_defect
+    }
+
+    pub fn alarm(&self) -> Option<Alarm> {
+        self.alarm
     }
 
     pub fn on_failure(&mut self, lane: LaneId, error: UploadFailure) {
@@ -59,6 +79,14 @@ impl Failures {
         }
         if let UploadFailure::Unreadable(lsn) = error {
             self.unreadable = self.unreadable.max(Some(lsn));
+        }
+        if let UploadFailure::Bucket(error) = &error
+            && let Some(alarm) = Alarm::of(error)
+        {
+            self.has_met_defect = true;
+            if self.suspect.replace(alarm) == Some(alarm) {
+                self.alarm = Some(alarm);
+            }
         }
         self.last = Some(error);
     }
@@ -76,5 +104,12 @@ impl Failures {
             tracing::info!(lane = lane.0, "uploads to the bucket work again");
         }
         self.count = 0;
+        self.has_met_defect = false;
+        self.alarm.take_if(|alarm| *alarm == Alarm::Claim);
+    }
+
+    pub fn on_repaired(&mut self) {
+        self.suspect = None;
+        self.alarm = None;
     }
 }

@@ -12,13 +12,13 @@ use corelog_protocol::ids::Lsn;
 
 use super::failures::UploadFailure;
 use super::point::CutProgress;
+use super::repacks::Repacks;
 use super::schedule::{RENEWAL_MS, Schedule, Task};
-use super::{Stage, Term, Turn, Uploader, Written};
+use super::{RootCheck, Stage, Term, Turn, Uploader, Written};
 use crate::format::tier::{Backup, TierImage};
 use crate::read::Reads;
-use crate::retention::Retainer;
 use crate::step::{BucketAccess, Common, Io, LaneRead, Ticks};
-use crate::tier::rewind;
+use crate::tier::repair;
 use crate::tier::scan::{Goal, Haste, Scan, ScanState, Uploaded};
 use crate::tier::view::LogView;
 
@@ -31,7 +31,6 @@ pub struct UploadHandler<'a> {
     pub uploader: &'a mut Uploader,
     pub common: &'a mut Common,
     pub reads: &'a mut Reads,
-    pub retention: &'a mut Retainer,
     pub ticks: &'a mut Ticks,
     pub log: LogView<'a>,
 }
@@ -83,7 +82,7 @@ impl UploadHandler<'_> {
                 }
                 Stage::Writing(mut job, turn) => match job.poll() {
                     None => Stage::Writing(job, turn),
-                    Some(Ok(written)) => self.on_written(written),
+                    Some(Ok(written)) => self.on_written(io.now.monotonic, written),
                     Some(Err(error)) => self.fail(io.now.monotonic, UploadFailure::Bucket(error)),
                 },
                 Stage::Proposed(uploaded) => Stage::Proposed(uploaded),
@@ -124,16 +123,10 @@ impl UploadHandler<'_> {
     /// Names the lane's folder in a bucket that is new to it. The name is committed before any
     /// object has it, so no object lies in a folder that nothing sweeps.
     fn propose_chain(&mut self, now: Wall, access: &BucketAccess, generation: u64) -> Stage {
-        // The records in a former bucket are lost, and an operator has given them up. The log
-        // starts must pass them first.
-        let mut has_evicted = false;
-        for partition in self.log.partitions.existing().filter(|partition| partition.has_evicted())
-        {
-            self.retention.request(partition, partition.local_start_announced);
-            has_evicted = true;
-        }
-        if has_evicted {
-            return Stage::Idle;
+        // Release 0.4.0 gave an emptied bucket a new founder. A repair names the records that it lacks.
+        if let Some(image) = self.log.image() {
+            let image = TierImage { founder: access.founder, ..image.clone() };
+            return Stage::Proposed(Uploaded { image: Arc::new(image), point: None });
         }
 
         let backup = Backup { generation, renewed_at: now, ..Backup::default() };
@@ -157,7 +150,11 @@ impl UploadHandler<'_> {
     ) -> Stage {
         // The wait may have been long, so the task is chosen again.
         let Some(task) = self.due_task(now, access, generation) else { return Stage::Idle };
-        let excludes_cut = !matches!(task, Task::Cut | Task::Extend);
+        if task == Task::Repair {
+            // The lane may have reported that it is ready for a cut.
+            self.uploader.point.abandon();
+        }
+        let excludes_cut = !matches!(task, Task::Cut | Task::Extend | Task::CheckRoot);
         let turn = Turn { _permit: permit, began_at: now.monotonic, excludes_cut };
 
         // The upload changes a copy of the image, so a failure has nothing to undo.
@@ -167,24 +164,25 @@ impl UploadHandler<'_> {
 
         let folder = image.folder(self.common.config.lane);
         let random = Random::new(self.common.new_nonce());
-        let upload = Upload::new(access.bucket.clone(), folder, image.number() + 1, random);
+        let last = image.number();
+        let number =
+            if access.may_repair { image.skipped.next_number(last, generation) } else { last + 1 };
+        let upload = Upload::new(access.bucket.clone(), folder, number, random);
 
         let (goal, end) = match task {
             Task::Extend => (Goal::Extend, self.log.uploadable_end(&self.common.config)),
             Task::Cut => self.uploader.point.begin_upload(),
-            Task::BeginRenewal(_) | Task::ContinueRenewal => {
-                // Asked first, since the new renewal marks the rewind as done.
-                let needs_rewind = rewind::is_due(&image, access);
-                if let Task::BeginRenewal(renewal) = task {
-                    image.renewal = Some(renewal);
-                    for listed in image.partitions.values_mut() {
-                        listed.is_in_renewal = false;
-                    }
-                }
-                if needs_rewind {
-                    return Stage::writing(rewind::run(upload, image, generation, starts), turn);
-                }
+            Task::BeginRenewal(renewal) => {
+                image.begin_renewal(renewal);
                 (Goal::Renew, image.uploaded_end)
+            }
+            Task::ContinueRenewal => (Goal::Renew, image.uploaded_end),
+            Task::Repair => return self.begin_repair(access, generation, upload, image, turn),
+            Task::CheckRoot => {
+                let check = async move {
+                    upload.load_root(image.root, generation).await.map(|_| Written::default())
+                };
+                return Stage::Writing(Job::new(check), turn);
             }
             // A repack reads only the bucket, so it needs no scan.
             Task::Repack => {
@@ -197,6 +195,31 @@ impl UploadHandler<'_> {
         let suspect = self.uploader.failures.unreadable();
         let scan = Scan::new(goal, image, upload, end, suspect, now.monotonic);
         Stage::Scanning(Box::new(scan), turn)
+    }
+
+    fn begin_repair(
+        &mut self,
+        access: &BucketAccess,
+        generation: u64,
+        upload: Upload,
+        image: TierImage,
+        turn: Turn,
+    ) -> Stage {
+        let lane = self.common.config.lane;
+        let Some(order) = access.repair_of(lane) else { return Stage::Idle };
+        // The catalogs change, so an erasure has to visit them again.
+        self.uploader.repacks = Repacks::default();
+
+        let plan = repair::plan(self.log, lane, &image, order, generation);
+        let open = self.log.open_transactions(&image);
+        let mut written = Written { repaired: Some(order.round), ..Written::default() };
+        let job = async move {
+            if let Some(plan) = plan {
+                written.uploaded = repair::run(plan, upload, image, open).await?;
+            }
+            Ok(written)
+        };
+        Stage::Writing(Job::new(job), turn)
     }
 
     fn advance_scan(
@@ -223,8 +246,7 @@ impl UploadHandler<'_> {
                 self.uploader.point.on_scanned(self.log.segments);
                 let starts = self.uploader.point.log_starts(self.log.partitions);
                 let lane = self.common.config.lane;
-                let transactions = &self.log.tail.transactions;
-                let rest = scan.finish(lane, generation, transactions, starts, io.now.wall);
+                let rest = scan.finish(lane, generation, self.log, access, starts, io.now.wall);
                 Stage::writing(rest, turn)
             }
             // No other replica can repair the entry, but the old backup may still have it.
@@ -262,7 +284,16 @@ impl UploadHandler<'_> {
         Stage::Proposed(Uploaded { image, point: None })
     }
 
-    fn on_written(&mut self, written: Written) -> Stage {
+    fn on_written(&mut self, now: Monotonic, written: Written) -> Stage {
+        if std::mem::replace(&mut self.uploader.root_check, RootCheck::Passed(now))
+            == RootCheck::Wanted
+        {
+            self.ticks.tick_before(now);
+        }
+        if let Some(round) = written.repaired {
+            self.uploader.repaired = Some((round, now));
+            self.uploader.failures.on_repaired();
+        }
         self.uploader.failures.on_success(self.common.config.lane);
         if let Some(repacked) = &written.repacked {
             self.uploader.repacks.on_done(repacked);
@@ -323,7 +354,10 @@ impl UploadHandler<'_> {
         let config = &self.common.config;
         let (Some(image), Some(access)) = (self.log.image(), &config.bucket) else { return false };
         let excludes_cut = self.uploader.turn().is_some_and(|turn| turn.excludes_cut);
+        // The result of a repair may call for a renewal.
+        let image = self.uploader.proposed().map_or(image, |proposed| proposed);
         !excludes_cut
+            && !self.uploader.is_repair_due(access, config.lane)
             && image.backup.generation == generation
             && !self.log.is_behind(config, access)
     }

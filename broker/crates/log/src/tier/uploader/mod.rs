@@ -23,9 +23,10 @@ use std::sync::Arc;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::Monotonic;
+use corelog_history::cut::{Alarm, RootReport};
 use corelog_history::point::LanePoint;
 use corelog_history::{Job, Permit, Repacked};
-use corelog_protocol::ids::{Epoch, Lsn};
+use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 use failures::Failures;
 pub use failures::UploadFailure;
 pub use handler::UploadHandler;
@@ -36,7 +37,10 @@ use repacks::Repacks;
 use super::scan::{Scan, Uploaded};
 use super::view::LogView;
 use crate::format::tier::TierImage;
-use crate::step::{Common, ReadId};
+use crate::step::{BucketAccess, Common, ReadId};
+
+/// Ticks for which records may leave the disks after the root was read or written.
+const ROOT_TRUST_TICKS: u64 = 3;
 
 #[derive(Debug, Default)]
 pub struct Uploader {
@@ -50,6 +54,18 @@ pub struct Uploader {
     point: RestorePoint,
     repacks: Repacks,
     failures: Failures,
+    root_check: RootCheck,
+    /// The last round of repairs that this leader has done, and the time at which it has ended.
+    repaired: Option<(u64, Monotonic)>,
+}
+
+/// A store may forget its newest objects. So the leader makes sure of its root before it evicts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum RootCheck {
+    #[default]
+    None,
+    Wanted,
+    Passed(Monotonic),
 }
 
 /// The right to upload: this replica leads in `epoch`, and its cluster has claimed the bucket in
@@ -87,12 +103,14 @@ struct Turn {
 }
 
 /// The result of [`Stage::Writing`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Written {
     /// `None` if the root is unchanged.
     uploaded: Option<Uploaded>,
     /// Only after a repack: its result.
     repacked: Option<Repacked>,
+    /// Only after a repair: its round.
+    repaired: Option<u64>,
 }
 
 impl Stage {
@@ -100,7 +118,7 @@ impl Stage {
         upload: impl Future<Output = Result<Uploaded, BucketError>> + 'static,
         turn: Turn,
     ) -> Self {
-        let job = async { Ok(Written { uploaded: Some(upload.await?), repacked: None }) };
+        let job = async { Ok(Written { uploaded: Some(upload.await?), ..Written::default() }) };
         Self::Writing(Job::new(job), turn)
     }
 }
@@ -137,6 +155,49 @@ impl Uploader {
 
     pub fn failure(&self) -> Option<&UploadFailure> {
         self.failures.last()
+    }
+
+    /// Whether the root is certain enough that records may leave the disks.
+    pub fn trusts_root(&self, common: &Common, log: LogView<'_>, now: Monotonic) -> bool {
+        let trust = common.config.ticks(ROOT_TRUST_TICKS);
+        let is_checked = matches!(self.root_check, RootCheck::Passed(at) if now <= at + trust);
+        // A low disk does not wait for a bucket that is absent (I29).
+        let cannot_wait = self.failure().is_some() && log.is_disk_low(common);
+        let may_repair = common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
+        let awaits_repair = may_repair && self.failures.alarm().is_some();
+        (is_checked || cannot_wait) && !awaits_repair && !self.failures.has_met_defect()
+    }
+
+    pub fn ask_for_root_check(&mut self, now: Monotonic) {
+        self.root_check = RootCheck::Wanted;
+        if self.failures.is_empty() {
+            self.look_at = now;
+        }
+    }
+
+    /// A repair comes before any other upload, and again if one of those meets a new defect.
+    fn is_repair_due(&self, access: &BucketAccess, lane: LaneId) -> bool {
+        let Some(order) = access.repair_of(lane).filter(|order| order.round != 0) else {
+            return false;
+        };
+        self.repaired.is_none_or(|(round, _)| round != order.round)
+            || self.failures.alarm().is_some()
+    }
+
+    /// `read_alarm`: the object that consumers have last failed to read, with the time of that.
+    pub fn report(
+        &self,
+        lane: LaneId,
+        log: LogView<'_>,
+        read_alarm: Option<(Alarm, Monotonic)>,
+    ) -> RootReport {
+        let (repaired, repaired_at) = self.repaired.unwrap_or_default();
+        let read_alarm = read_alarm.and_then(|(alarm, at)| (at > repaired_at).then_some(alarm));
+        RootReport {
+            root: log.image().and_then(|image| Some((image.folder(lane), image.root?))),
+            alarm: self.failures.alarm().or(read_alarm),
+            repaired,
+        }
     }
 
     pub fn deadline(&self) -> Option<Monotonic> {

@@ -92,6 +92,8 @@ impl Repack {
     ) -> Result<Written, BucketError> {
         let Self { first_catalog, is_erasure, pack_bytes, may_list_times } = self;
         let mut root = upload.load_root(image.root, generation).await?;
+        let is_erasure = is_erasure || root.owes_erasure;
+        let first_catalog = if root.owes_erasure { 0 } else { first_catalog };
         let history = &mut root.history;
         let repacked =
             repack(&mut upload, history, first_catalog, &starts, is_erasure, pack_bytes).await?;
@@ -99,6 +101,7 @@ impl Repack {
         // A repack comes regularly also in an idle lane, so it adds the times that a restore or an
         // upgrade has left unknown.
         let mut has_changed = repacked.has_changed;
+        has_changed |= repacked.next.is_none() && std::mem::take(&mut root.owes_erasure);
         if may_list_times && let Some(previous) = image.root {
             has_changed |= evicted_times::fill_in(&mut image, &upload.index(previous)).await;
         }
@@ -108,6 +111,6 @@ impl Repack {
             publish(&mut upload, &mut image, &root).await?;
             uploaded = Some(Uploaded { image: Arc::new(image), point: None });
         }
-        Ok(Written { uploaded, repacked: Some(repacked) })
+        Ok(Written { uploaded, repacked: Some(repacked), repaired: None })
     }
 }

@@ -3,9 +3,11 @@
 //! | task | is due |
 //! | --- | --- |
 //! | cut | when the controller has released it |
+//! | repair | when the controller has ordered it |
 //! | extend | when a few packs of entries have gathered, or the disk is low |
 //! | renew the backup | when it is half dead, daily, after an erasure, a new claim, or a change of a policy to `delete` |
 //! | repack the history | at regular times, and for an erasure |
+//! | check the root | when records wait for their eviction |
 //!
 //! A *cut* is the lane's end in a restore point. The *backup* has the compacted partitions, and
 //! sheds dead records by a *renewal*: a new upload from the disk. The *history* has the other
@@ -17,12 +19,11 @@
 use corelog_base::io::time::Now;
 use corelog_protocol::ids::Lsn;
 
-use super::Uploader;
+use super::{RootCheck, Uploader};
 use crate::clean::erase::ErasureState;
 use crate::clean::space::live_bytes;
 use crate::format::tier::{Backup, Renewal, TierImage};
 use crate::step::{BucketAccess, Common, Tiering};
-use crate::tier::rewind;
 use crate::tier::view::{LogView, due_bytes};
 
 /// A backup that has changed is renewed after this many ms. So removed values do not stay in the bucket for ever.
@@ -37,6 +38,9 @@ pub enum Task {
     BeginRenewal(Renewal),
     ContinueRenewal,
     Repack,
+    Repair,
+    /// Only reads the root.
+    CheckRoot,
 }
 
 /// The facts from which the task follows.
@@ -66,6 +70,14 @@ impl Schedule<'_> {
             return point.is_upload_due(self.log.uploadable_end(config)).then_some(Task::Cut);
         }
 
+        if self.uploader.is_repair_due(self.access, config.lane) {
+            return Some(Task::Repair);
+        }
+
+        // A defect is looked at again at once, since only its repetition raises an alarm.
+        let is_in_doubt = self.uploader.root_check == RootCheck::Wanted
+            || self.uploader.failures.has_met_defect();
+        let check = is_in_doubt.then_some(Task::CheckRoot);
         let erasure = self.log.pending_erasure(self.common);
         if self.is_extension_due(erasure) {
             return Some(Task::Extend);
@@ -73,24 +85,27 @@ impl Schedule<'_> {
 
         // A renewal or a repack would hold up the cut. Only a backup of another generation must be renewed first.
         if point.is_preparing() && self.image.backup.generation == self.generation {
-            return None;
+            return check;
         }
         if let Some(task) = self.due_renewal(erasure) {
             return Some(task);
         }
 
-        let is_repack_due = repacks.is_due(self.now.monotonic) && self.image.history_bytes > 0;
-        (erasure.is_some() || is_repack_due).then_some(Task::Repack)
+        // A repack would fail at a known defect, or drop offsets that a repair may still find.
+        if self.access.repair_of(config.lane).is_some() {
+            return check;
+        }
+        let wants_repack =
+            repacks.is_due(self.now.monotonic) || self.uploader.failures.has_met_defect();
+        (erasure.is_some() || wants_repack && self.image.history_bytes > 0)
+            .then_some(Task::Repack)
+            .or(check)
     }
 
     fn is_extension_due(&self, erasure: Option<ErasureState>) -> bool {
         let config = &self.common.config;
         let uploaded_end = self.image.uploaded_end;
         if uploaded_end >= self.log.uploadable_end(config) {
-            return false;
-        }
-        // A rewind comes first, since any other upload drops the lost catalogs from the root.
-        if rewind::is_due(self.image, self.access) {
             return false;
         }
 

@@ -1,14 +1,21 @@
 //! Attaches a bucket: every broker probes it, and then the controller leader claims its next generation.
+//! Before that, it looks up the objects that the lanes' roots need.
+
+use std::collections::BTreeMap;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_controller::State;
 use corelog_controller::bucket::{BucketChange, BucketRecord, BucketRole, Consent};
 use corelog_history::claim::{self, Claim};
-use corelog_history::point::{self, PointId};
+use corelog_history::cut::{CutAddress, RootReport};
+use corelog_history::inspection::first_defect;
+use corelog_history::point::{self, ListedPoint, PointId};
 use corelog_history::probe::Probe;
-use corelog_history::{Bucket, Job};
+use corelog_history::{Bucket, Job, LaneFolder, ObjectRef, last_writer};
 use corelog_protocol::ids::{BrokerId, ClusterId};
 
+use super::roots::Roots;
 use super::{Proposal, Run, recorded_text};
 
 /// How long the controller waits for the other brokers after its own probe, and how often it looks for their markers.
@@ -29,6 +36,7 @@ pub(super) enum OwnProbe {
 pub(super) struct Attachment {
     attempt: u64,
     stage: Stage,
+    roots: Roots,
 }
 
 #[derive(Debug)]
@@ -42,6 +50,9 @@ enum Stage {
         missing: Job<Result<Vec<BrokerId>, BucketError>>,
         deadline: Monotonic,
     },
+    AskingForRoots {
+        since: Monotonic,
+    },
     /// The error is the reason for the operator.
     Claiming(Job<Result<Claim, String>>),
     Ended(Proposal),
@@ -53,8 +64,23 @@ struct Claimant {
     record: BucketRecord,
     attempt: u64,
     consent: Consent,
-    /// The founder if the bucket is empty. The lanes then give up the records that they have evicted before.
+    roots: BTreeMap<LaneFolder, ObjectRef>,
+    may_repair: bool,
+    /// The founder if the cluster has never had a bucket.
     new_founder: ClusterId,
+}
+
+/// The cluster that has used a bucket last.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum LastWriter {
+    /// The bucket has no claim and no point.
+    None,
+    This,
+    /// A copy of this cluster, or one that was restored from it.
+    Successor,
+    Foreign,
+    /// The newest claim is lost, and no point shows a successor.
+    Unknown,
 }
 
 impl OwnProbe {
@@ -86,11 +112,15 @@ impl OwnProbe {
 
 impl Attachment {
     pub fn new(attempt: u64) -> Self {
-        Self { attempt, stage: Stage::Probing }
+        Self { attempt, stage: Stage::Probing, roots: Roots::default() }
     }
 
     pub fn attempt(&self) -> u64 {
         self.attempt
+    }
+
+    pub fn on_root(&mut self, address: &CutAddress, report: RootReport) {
+        self.roots.on_answer(address, report);
     }
 
     pub fn advance(&mut self, run: &mut Run<'_, '_>, own_probe: &OwnProbe) {
@@ -111,7 +141,7 @@ impl Attachment {
     ) -> Option<Result<Stage, String>> {
         let BucketRole::Attaching { url, consent, .. } = &run.record.role else { return None };
         let (now, attempt, cluster) = (run.now(), self.attempt, run.cx.config.cluster);
-        let bucket = run.cx.bucket.at(url);
+        let bucket = run.cx.bucket.at(url).without(&run.record.inspections.accepted);
         let probe = Probe::new(bucket.clone(), cluster, attempt);
 
         Some(match &mut self.stage {
@@ -132,21 +162,7 @@ impl Attachment {
                 Ok(Stage::Listing { missing, deadline: *deadline })
             }
             Stage::Listing { missing, deadline } => match missing.poll()?.as_deref() {
-                Ok([]) => {
-                    let claimant = Claimant {
-                        cluster,
-                        record: run.record.clone(),
-                        attempt,
-                        consent: *consent,
-                        new_founder: ClusterId(run.cx.random.next_u64().into()),
-                    };
-                    Ok(Stage::Claiming(Job::new(async move {
-                        let claimed = claimant.claim(&bucket).await;
-                        // Markers that stay behind do no harm.
-                        _ = probe.remove_markers().await;
-                        claimed
-                    })))
-                }
+                Ok([]) => Ok(Stage::AskingForRoots { since: now }),
                 _ if now < *deadline => {
                     Ok(Stage::Pausing { until: now + MARKERS_PAUSE, deadline: *deadline })
                 }
@@ -156,6 +172,33 @@ impl Attachment {
                 )),
                 Err(error) => Err(error.to_string()),
             },
+            Stage::AskingForRoots { since }
+                if run.record.generation > 0
+                    && let Some(lane) = self.roots.silent_lane(run, *since) =>
+            {
+                self.roots.ask(run, true);
+                if now < *since + MARKERS_WAIT {
+                    return None;
+                }
+                Err(format!("lane {lane} has no leader, so its objects cannot be checked"))
+            }
+            Stage::AskingForRoots { since } => {
+                let claimant = Claimant {
+                    cluster,
+                    record: run.record.clone(),
+                    attempt,
+                    consent: *consent,
+                    roots: self.roots.since(*since),
+                    may_repair: run.may_repair(),
+                    new_founder: ClusterId(run.cx.random.next_u64().into()),
+                };
+                Ok(Stage::Claiming(Job::new(async move {
+                    let claimed = claimant.claim(&bucket).await;
+                    // Markers that stay behind do no harm.
+                    _ = probe.remove_markers().await;
+                    claimed
+                })))
+            }
             Stage::Claiming(job) => job.poll()?.map(|Claim { generation, founder, .. }| {
                 tracing::info!(%url, generation, "claimed the bucket");
                 let time = run.cx.now.wall;
@@ -177,9 +220,30 @@ impl Attachment {
 impl Claimant {
     /// The error is the reason for the operator.
     async fn claim(&self, bucket: &Bucket) -> Result<Claim, String> {
-        let newest = claim::newest(bucket).await.map_err(|error| error.to_string())?;
-        let points = point::list(bucket).await.map_err(|error| error.to_string())?;
-        let claim = self.next_claim(newest, points.last().map(|point| point.id))?;
+        let (writer, claim) = self.next_claim(bucket).await.map_err(|error| error.to_string())?;
+        let takes_over = self.consent == Consent::TakeOver;
+        let may_lack_objects = takes_over && self.may_repair;
+        match writer {
+            LastWriter::Foreign => return Err(IS_FOREIGN.into()),
+            LastWriter::Successor if !takes_over => return Err(HAS_SUCCESSOR.into()),
+            LastWriter::Unknown if !takes_over => return Err(LACKS_CLAIM.into()),
+            LastWriter::None if self.record.generation > 0 && !may_lack_objects => {
+                return Err(IS_EMPTY.into());
+            }
+            _ => {}
+        }
+
+        // A successor must not lose the bucket to a cluster that cannot use it.
+        if (writer == LastWriter::Successor || !takes_over)
+            && let Some(defect) =
+                first_defect(bucket, &self.roots).await.map_err(|error| error.to_string())?
+        {
+            let advice = if takes_over { SWEPT_BY_SUCCESSOR } else { COPY_THE_REST };
+            return Err(format!(
+                "it lacks objects that this cluster needs: {}. {advice}",
+                defect.error
+            ));
+        }
 
         match claim.create(bucket).await {
             Ok(true) => Ok(claim),
@@ -188,52 +252,73 @@ impl Claimant {
         }
     }
 
-    fn next_claim(
-        &self,
-        newest: Option<Claim>,
-        newest_point: Option<PointId>,
-    ) -> Result<Claim, &'static str> {
-        let Self { cluster, record, attempt, consent, new_founder } = self;
+    async fn next_claim(&self, bucket: &Bucket) -> Result<(LastWriter, Claim), BucketError> {
+        let Self { cluster, record, attempt, .. } = self;
+        let points = point::list(bucket).await?;
+        let newest_point = points.last().map(|point| point.id);
+        let generation =
+            claim::newest_generation(bucket).await?.max(newest_point.map_or(0, |id| id.generation));
+        let newest = if generation > 0 { claim::find(bucket, generation).await? } else { None };
+
         let has_claimed = record.generation > 0;
+        let founder = match newest {
+            Some(claim) => Some(claim.founder),
+            None => founder_in_points(bucket, &points).await?,
+        };
+        let is_related = has_claimed && founder.is_none_or(|founder| founder == record.founder);
+        // A copy of this cluster has the same id. It shows in a restore point that this cluster has not numbered.
+        let has_later_point = newest_point
+            > Some(PointId { generation: record.generation, number: record.points.number });
+
+        let in_objects = last_writer(bucket, self.roots.keys().copied()).await?;
+        let writer = match newest {
+            _ if generation == 0 => LastWriter::None,
+            _ if in_objects > generation.max(record.generation) => LastWriter::Unknown,
+            Some(claim)
+                if claim.owner == *cluster && (is_related || !has_claimed) && !has_later_point =>
+            {
+                LastWriter::This
+            }
+            _ if !is_related => LastWriter::Foreign,
+            _ if has_later_point => LastWriter::Successor,
+            Some(claim) if claim.generation >= record.generation => LastWriter::Successor,
+            _ => LastWriter::Unknown,
+        };
+
         let own = Claim {
-            generation: record.generation.max(newest.map_or(0, |claim| claim.generation)) + 1,
+            generation: record.generation.max(generation).max(in_objects).saturating_add(1),
             owner: *cluster,
-            founder: newest.map_or(*new_founder, |claim| claim.founder),
+            founder: if has_claimed { record.founder } else { founder.unwrap_or(self.new_founder) },
             attempt: *attempt,
         };
-
-        let Some(newest) = newest else {
-            return if !has_claimed || *consent == Consent::StartEmpty {
-                Ok(own)
-            } else {
-                Err(LACKS_OBJECTS)
-            };
-        };
-        let last_own_point =
-            PointId { generation: record.generation, number: record.points.number };
-        // A copy of this cluster has the same id. It shows in a restore point that this cluster has not numbered.
-        let is_last_writer = newest.owner == *cluster
-            && (newest.founder == record.founder
-                || !has_claimed
-                || *consent == Consent::StartEmpty)
-            && newest_point <= Some(last_own_point);
-
-        if is_last_writer && newest.attempt == *attempt {
-            // An earlier controller leader has got this far.
-            Ok(newest)
-        } else if is_last_writer {
-            Ok(own)
-        } else if newest.founder != record.founder || !has_claimed {
-            Err(IS_FOREIGN)
-        } else if *consent == Consent::TakeOver {
-            Ok(own)
-        } else {
-            Err(HAS_SUCCESSOR)
-        }
+        // An earlier controller leader may have stored the claim of this attempt.
+        let stored = newest.filter(|claim| writer == LastWriter::This && claim.attempt == *attempt);
+        Ok((writer, stored.unwrap_or(own)))
     }
 }
 
-const LACKS_OBJECTS: &str = "it has none of the objects that this cluster has stored. Check the URL, or copy the objects there first";
+/// The founder in the metadata of the newest readable point.
+async fn founder_in_points(
+    bucket: &Bucket,
+    points: &[ListedPoint],
+) -> Result<Option<ClusterId>, BucketError> {
+    for listed in points.iter().rev() {
+        if let Some(point) = point::find(bucket, listed.id).await?
+            && let Ok(metadata) = State::from_image(&point.metadata)
+        {
+            return Ok(metadata.bucket().map(|record| record.founder));
+        }
+    }
+    Ok(None)
+}
+
+const IS_EMPTY: &str = "it has no claim and no restore point of this cluster. Check the URL, or copy the objects there first. \
+     If they are lost, `--take-over` goes on with the records that are left";
+const LACKS_CLAIM: &str = "its newest claim is missing or damaged. Copy all objects there first. \
+     If the claim is lost, make sure that no other cluster uses the bucket, and use `--take-over`";
+const COPY_THE_REST: &str = "Copy all objects there first. If they are lost, `--take-over` goes on with the records that are left";
+const SWEPT_BY_SUCCESSOR: &str = "Another cluster has used it since, and keeps it. Go on with that cluster, or with `corelogd restore`. \
+     To go on with this one, copy the folder `lanes` to a new place, and attach that with `--take-over`";
 const IS_FOREIGN: &str = "it has the records of another cluster. `corelogd restore` makes a cluster from them. \
      For this cluster, choose an empty bucket or another prefix";
 const HAS_SUCCESSOR: &str = "a copy of this cluster, or one that was restored from it, has used it last. \

@@ -1,26 +1,43 @@
 //! Runs the inspections of the bucket, and records their results. `corelog_history::inspection` has their rules.
 //!
+//! ```text
+//! Waiting ─┬─────────────────────────────────────────┬─ Asking for the roots ─ Running ─ Recording
+//!          └─ Ordering ─ Repairing ─ TakingPoint ────┘
+//! ```
+//! The lower way is a *round*, for a bucket with known defects. Those are in the metadata before any
+//! lane repairs. So nothing is evicted or deleted until an inspection has passed the new point.
+//!
 //! A *verification* reads all objects, which takes days in a large bucket. So it runs beside the ordinary inspections,
 //! and only names suspects for them. The first inspection after its end records it as complete.
 
-use std::fmt::Write;
 use std::rc::Rc;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
-use corelog_controller::State;
-use corelog_controller::bucket::{BucketChange, BucketCondition, BucketRecord, InspectionResult};
+use corelog_controller::bucket::{
+    BucketChange, BucketCondition, BucketRecord, DefectStage, InspectionResult,
+};
 use corelog_history::Job;
-use corelog_history::inspection::{Controls, Defect, Inspection, Report};
+use corelog_history::cut::{Alarm, CutAddress, RootReport};
+use corelog_history::inspection::{Controls, Inspection, Report};
+use corelog_history::point::PointId;
 use corelog_protocol::backoff::Backoff;
 
+use super::findings::{Findings, needing_repair};
+use super::points::{CLAIM_MISSING, ClaimState, Points};
 use super::retry::Retry;
-use super::{Proposal, Run, recorded_text};
+use super::roots::Roots;
+use super::{Proposal, Run};
 
 /// Inspections in the time for which points are kept. So an unused object stays an eighth longer than it has to.
 const INSPECTIONS_PER_RETENTION: u64 = 8;
 /// Longest time in ms until a damaged bucket is inspected again. An operator may have brought the objects back.
 const DAMAGED_INTERVAL_MS_MAX: u64 = 15 * 60_000;
+/// Time after which an inspection goes on without the present root of a lane that has no leader.
+const ROOTS_WAIT: Nanos = Nanos::from_secs(10);
+/// Pause between rounds that leave work for the next one.
+const ROUND_BACKOFF: Backoff =
+    Backoff { first: Nanos::from_millis(500), longest: Nanos::from_secs(60) };
 /// Pause after an inspection that the bucket has not served.
 const BACKOFF: Backoff = Backoff { first: Nanos::from_secs(1), longest: Nanos::from_secs(300) };
 
@@ -29,14 +46,30 @@ pub(super) struct Inspections {
     stage: Stage,
     retry: Retry,
     verification: Option<Verification>,
+    roots: Roots,
+    findings: Findings,
+    /// The round to which the stage belongs. 0: none.
+    round: u64,
+    next_round: Retry,
 }
 
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
     Waiting,
+    Ordering(Proposal),
+    Repairing,
+    /// Waits for a point from after this version of the metadata.
+    TakingPoint(u64, Proposal),
+    Asking {
+        since: Monotonic,
+    },
     /// `verified_at`: see [`InspectionResult`].
-    Running { job: Job<Result<Report, BucketError>>, controls: Rc<Controls>, verified_at: u64 },
+    Running {
+        job: Job<Result<Report, BucketError>>,
+        controls: Rc<Controls>,
+        verified_at: u64,
+    },
     /// The result is proposed until the record's `ended_at` equals this time.
     Recording(Wall, Proposal),
 }
@@ -54,6 +87,7 @@ struct Verification {
 #[derive(Debug)]
 enum VerificationStage {
     Waiting,
+    Asking { since: Monotonic },
     Reading(Job<Result<Report, BucketError>>),
     Ended,
 }
@@ -73,83 +107,252 @@ impl Inspections {
         Some((progress.lanes_done.into(), progress.lane_count.into()))
     }
 
-    pub fn advance(&mut self, run: &mut Run<'_, '_>) {
-        let record = run.record;
-        if matches!(self.stage, Stage::Recording(ended_at, _) if record.inspections.ended_at == ended_at)
-        {
+    pub fn on_root(&mut self, address: &CutAddress, report: RootReport) {
+        self.roots.on_answer(address, report);
+    }
+
+    pub fn advance(&mut self, run: &mut Run<'_, '_>, points: &mut Points) {
+        if let Stage::Recording(ended_at, proposal) = &mut self.stage {
+            if run.record.inspections.ended_at != *ended_at {
+                return proposal.repeat(run);
+            }
+            self.stage = Stage::Waiting;
+        }
+        // An operator's request ends a round. A new controller leader goes on with that of the former one.
+        let round = run.defects().map_or(0, |defects| defects.round);
+        let lacks_round = round == 0
+            && !is_settled(&run.record.inspections.condition)
+            && !matches!(self.stage, Stage::Ordering(_));
+        if std::mem::replace(&mut self.round, round) != round || lacks_round {
             self.stage = Stage::Waiting;
         }
 
-        self.advance_verification(run);
-        let is_verified = self.verification.as_ref().is_some_and(Verification::has_ended);
-        if matches!(self.stage, Stage::Waiting)
-            && self.retry.is_over(run.now())
-            && (is_verified || is_due(record, run.cx.now.wall))
+        if let Some(recording) =
+            self.follow_claim(run, points).or_else(|| self.follow_alarms(run, points))
         {
-            self.stage = self.begin(run);
+            self.stage = recording;
+        } else if run.record.is_emptied() {
+            return;
         }
 
-        if let Stage::Running { job, controls, verified_at } = &mut self.stage {
-            // A sweep would take the points away from under a verification, or ignore its latest suspects.
-            let is_verifying = self.verification.is_some() && *verified_at == 0;
-            controls.may_delete.set(!record.is_held && !is_damaged(record) && !is_verifying);
-            let verified_at = *verified_at;
-            match job.poll() {
-                None => {}
-                Some(Ok(report)) => self.on_ended(run, report, verified_at),
-                Some(Err(error)) => {
-                    on_failed(&mut self.retry, run.now(), &error);
-                    self.stage = Stage::Waiting;
+        self.advance_verification(run, points);
+        while let Some(next) = self.next_stage(run, points) {
+            self.stage = next;
+        }
+        let is_asking = self.verification.as_ref().is_some_and(Verification::is_asking);
+        self.roots
+            .ask(run, is_asking || matches!(self.stage, Stage::Repairing | Stage::Asking { .. }));
+    }
+
+    /// Records that the claim is lost, or is back.
+    fn follow_claim(&mut self, run: &Run<'_, '_>, points: &mut Points) -> Option<Stage> {
+        let recorded = &run.record.inspections;
+        let is_emptied = run.record.is_emptied();
+        match points.take_claim_state() {
+            // This finding also answers a verification, which can read nothing.
+            ClaimState::Lost if !is_emptied || recorded.verify_wanted_at > recorded.verified_at => {
+                self.retry = Retry::default();
+                self.verification = None;
+                let condition =
+                    BucketCondition::Damaged { finding: CLAIM_MISSING.into(), objects: Vec::new() };
+                Some(recording(
+                    run,
+                    InspectionResult {
+                        verified_at: recorded.verify_wanted_at,
+                        ..result(run, condition)
+                    },
+                ))
+            }
+            ClaimState::Present if !is_emptied => None,
+            ClaimState::Present | ClaimState::Rewritten => {
+                let defects = needing_repair(run, "the cluster's claim was missing, and is back");
+                let condition = if run.may_repair() {
+                    BucketCondition::Defective(defects)
+                } else {
+                    BucketCondition::Unchecked
+                };
+                Some(recording(run, result(run, condition)))
+            }
+            _ => None,
+        }
+    }
+
+    /// Records the defects that lanes have met. Their repair need not wait for a whole inspection.
+    fn follow_alarms(&mut self, run: &Run<'_, '_>, points: &mut Points) -> Option<Stage> {
+        let mut found = None;
+        for (lane, alarm) in self.roots.take_alarms() {
+            let Alarm::Object { nonce } = alarm else {
+                points.doubt_claim();
+                continue;
+            };
+            let is_known = run.defects().is_some_and(|known| {
+                known.lanes.contains(&lane)
+                    && (known.stage != DefectStage::Lost || known.objects.contains(&nonce))
+            });
+            if is_known || run.record.is_emptied() {
+                continue;
+            }
+
+            let reason = format!("lane {lane} has met a missing or damaged object");
+            let defects = found.get_or_insert_with(|| needing_repair(run, &reason));
+            defects.lanes.push(lane);
+            defects.objects.push(nonce);
+        }
+        Some(recording(run, result(run, BucketCondition::Defective(found?))))
+    }
+
+    /// `None` while the present stage lasts.
+    fn next_stage(&mut self, run: &mut Run<'_, '_>, points: &mut Points) -> Option<Stage> {
+        let record = run.record;
+        match &mut self.stage {
+            Stage::Waiting => self.begin_if_due(run),
+            Stage::Ordering(proposal) | Stage::Recording(_, proposal) => {
+                proposal.repeat(run);
+                None
+            }
+            Stage::Repairing => {
+                let is_done = run
+                    .defects()?
+                    .lanes
+                    .iter()
+                    .all(|lane| self.roots.has_repaired(*lane, self.round));
+                is_done.then(|| {
+                    Stage::TakingPoint(run.state.version(), Proposal::new(BucketChange::WantPoint))
+                })
+            }
+            Stage::TakingPoint(version, proposal) => {
+                if record.points.wanted_at <= *version {
+                    proposal.repeat(run);
                 }
+                (record.points.newest?.version > *version)
+                    .then(|| Stage::Asking { since: run.now() })
+            }
+            &mut Stage::Asking { since } => {
+                let is_ready =
+                    self.roots.silent_lane(run, since).is_none() || run.now() >= since + ROOTS_WAIT;
+                is_ready.then(|| self.begin_inspection(run, since))
+            }
+            Stage::Running { job, controls, verified_at } => {
+                // A sweep would take the points away from under a verification, or ignore its latest suspects.
+                let is_verifying = self.verification.is_some() && *verified_at == 0;
+                let is_safe =
+                    !is_damaged(record) && !is_verifying && run.cx.fitness.is_clock_confirmed;
+                controls.may_delete.set(is_safe && !record.is_held);
+
+                let verified_at = *verified_at;
+                Some(match job.poll()? {
+                    Ok(report) => self.on_ended(run, report, verified_at),
+                    Err(error) => {
+                        on_failed(&mut self.retry, run.now(), &error, points);
+                        Stage::Waiting
+                    }
+                })
             }
         }
-        if let Stage::Recording(_, proposal) = &mut self.stage {
-            proposal.repeat(run);
-        }
     }
 
-    fn advance_verification(&mut self, run: &Run<'_, '_>) {
+    fn begin_if_due(&self, run: &Run<'_, '_>) -> Option<Stage> {
+        if !self.retry.is_over(run.now()) {
+            return None;
+        }
+        if self.round != 0 {
+            return Some(Stage::Repairing);
+        }
+
+        // A round may read many packs. So a known loss gets one only on an operator's request.
+        let is_verified = self.verification.as_ref().is_some_and(Verification::has_ended);
+        let searches_again = is_verified && run.defects().is_some();
+        if is_settled(&run.record.inspections.condition) && !searches_again {
+            return (is_verified || is_due(run)).then(|| Stage::Asking { since: run.now() });
+        }
+        let is_due = self.next_round.is_over(run.now());
+        let change = BucketChange::BeginRound { generation: run.record.generation };
+        is_due.then(|| Stage::Ordering(Proposal::new(change)))
+    }
+
+    fn advance_verification(&mut self, run: &Run<'_, '_>, points: &mut Points) {
         let recorded = &run.record.inspections;
         self.verification.take_if(|verification| recorded.verified_at >= verification.version);
+        if recorded.verify_wanted_at <= recorded.verified_at || run.record.points.newest.is_none() {
+            return;
+        }
 
-        if recorded.verify_wanted_at > recorded.verified_at && run.record.points.newest.is_some() {
-            let begin = || Verification::new(run.state.version());
-            self.verification.get_or_insert_with(begin).advance(run);
+        let verification =
+            self.verification.get_or_insert_with(|| Verification::new(run.state.version()));
+        if is_settled(&recorded.condition) {
+            verification.advance(run, &self.roots, points);
+        } else {
+            // A lost index hides its packs. So the verification goes on after the repair.
+            verification.stage = VerificationStage::Waiting;
         }
     }
 
-    fn begin(&self, run: &Run<'_, '_>) -> Stage {
+    fn begin_inspection(&self, run: &Run<'_, '_>, since: Monotonic) -> Stage {
         let controls = Rc::<Controls>::default();
-        if let BucketCondition::Damaged { objects, .. } = &run.record.inspections.condition {
-            controls.suspects.borrow_mut().extend(objects);
+        match &run.record.inspections.condition {
+            BucketCondition::Damaged { objects, .. } => {
+                controls.suspects.borrow_mut().extend(objects)
+            }
+            BucketCondition::Defective(defects) => {
+                controls.suspects.borrow_mut().extend(&defects.objects)
+            }
+            BucketCondition::Unchecked | BucketCondition::Intact => {}
         }
         if let Some(verification) = &self.verification {
             controls.suspects.borrow_mut().extend(verification.controls.suspects.borrow().iter());
         }
 
         let ended = self.verification.as_ref().filter(|verification| verification.has_ended());
+        let ended = ended.filter(|_| self.round != 0 || run.defects().is_none());
         let verified_at = ended.map_or(0, |verification| verification.version);
-        Stage::Running { job: Job::new(inspection(run, &controls).run()), controls, verified_at }
+        let job = Job::new(inspection(run, &self.roots, since, &controls).run());
+        Stage::Running { job, controls, verified_at }
     }
 
-    fn on_ended(&mut self, run: &Run<'_, '_>, report: Report, verified_at: u64) {
-        let condition = if report.defects.is_empty() {
-            BucketCondition::Intact
-        } else {
-            let finding = recorded_text(&describe(run.state, &report.defects));
-            tracing::error!("the bucket is damaged, so no more records leave the disks: {finding}");
-            let objects = report.defects.iter().map(|defect| defect.object.nonce).collect();
-            BucketCondition::Damaged { finding, objects }
-        };
+    fn on_ended(&mut self, run: &Run<'_, '_>, report: Report, verified_at: u64) -> Stage {
+        let mut result = result(run, self.findings.condition(run, &report));
+        result.erased = report.erased;
 
-        // The time has to differ from the recorded one, since it tells when this result has arrived.
-        let now = run.cx.now.wall;
-        let ended_at = Wall(now.0 + i64::from(now == run.record.inspections.ended_at));
-        let result = InspectionResult { condition, ended_at, verified_at, erased: report.erased };
-        let change = BucketChange::Inspected { generation: run.record.generation, result };
-        self.stage = Stage::Recording(ended_at, Proposal::new(change));
         self.retry = Retry::default();
+        if is_settled(&result.condition) {
+            result.verified_at = verified_at;
+            self.next_round = Retry::default();
+        } else if self.round != 0 {
+            self.next_round.on_failed(run.now(), ROUND_BACKOFF, String::new());
+        }
+        recording(run, result)
     }
+}
+
+fn result(run: &Run<'_, '_>, condition: BucketCondition) -> InspectionResult {
+    // The time has to differ from the recorded one, since it tells when this result has arrived.
+    let now = run.cx.now.wall;
+    let ended_at = Wall(now.0 + i64::from(now == run.record.inspections.ended_at));
+    InspectionResult { condition, ended_at, verified_at: 0, erased: Vec::new() }
+}
+
+fn recording(run: &Run<'_, '_>, result: InspectionResult) -> Stage {
+    match (&result.condition, is_damaged(run.record)) {
+        (condition, true) if condition.is_intact() => tracing::info!("the bucket is intact again"),
+        (BucketCondition::Damaged { finding, .. }, _) => {
+            tracing::error!("the bucket is damaged: {finding}")
+        }
+        (condition, false) if let Some(defects) = condition.defects() => {
+            tracing::warn!(
+                "no record leaves the disks until the bucket is repaired: {}",
+                defects.finding
+            );
+        }
+        _ => {}
+    }
+
+    let generation = run.record.generation;
+    Stage::Recording(result.ended_at, Proposal::new(BucketChange::Inspected { generation, result }))
+}
+
+/// False while the next round may change the finding.
+fn is_settled(condition: &BucketCondition) -> bool {
+    condition.defects().is_none_or(|defects| defects.stage == DefectStage::Lost)
 }
 
 impl Verification {
@@ -162,9 +365,20 @@ impl Verification {
         }
     }
 
-    fn advance(&mut self, run: &Run<'_, '_>) {
+    fn advance(&mut self, run: &Run<'_, '_>, roots: &Roots, points: &mut Points) {
         if matches!(self.stage, VerificationStage::Waiting) && self.retry.is_over(run.now()) {
-            let thorough = Inspection { is_thorough: true, ..inspection(run, &self.controls) };
+            self.stage = VerificationStage::Asking { since: run.now() };
+        }
+        if let VerificationStage::Asking { since } = self.stage {
+            if let Some(lane) = roots.silent_lane(run, since) {
+                if run.now() >= since + ROOTS_WAIT {
+                    self.retry.on_failed(run.now(), BACKOFF, format!("lane {lane} has no leader"));
+                    self.stage = VerificationStage::Waiting;
+                }
+                return;
+            }
+            let thorough =
+                Inspection { is_thorough: true, ..inspection(run, roots, since, &self.controls) };
             self.stage = VerificationStage::Reading(Job::new(thorough.run()));
         }
 
@@ -173,7 +387,7 @@ impl Verification {
             None => {}
             Some(Ok(_)) => self.stage = VerificationStage::Ended,
             Some(Err(error)) => {
-                on_failed(&mut self.retry, run.now(), &error);
+                on_failed(&mut self.retry, run.now(), &error, points);
                 self.stage = VerificationStage::Waiting;
             }
         }
@@ -184,12 +398,19 @@ impl Verification {
         self.retry.failure().filter(|_| matches!(self.stage, VerificationStage::Waiting))
     }
 
+    fn is_asking(&self) -> bool {
+        matches!(self.stage, VerificationStage::Asking { .. })
+    }
+
     fn has_ended(&self) -> bool {
         matches!(self.stage, VerificationStage::Ended)
     }
 }
 
-fn on_failed(retry: &mut Retry, now: Monotonic, error: &BucketError) {
+fn on_failed(retry: &mut Retry, now: Monotonic, error: &BucketError, points: &mut Points) {
+    if Alarm::of(error) == Some(Alarm::Claim) {
+        points.doubt_claim();
+    }
     if retry.failure().is_none() {
         tracing::warn!("an inspection of the bucket has failed, and is repeated: {error}");
     }
@@ -197,63 +418,50 @@ fn on_failed(retry: &mut Retry, now: Monotonic, error: &BucketError) {
 }
 
 fn is_damaged(record: &BucketRecord) -> bool {
-    matches!(record.inspections.condition, BucketCondition::Damaged { .. })
+    let condition = &record.inspections.condition;
+    !condition.is_intact() && *condition != BucketCondition::Unchecked
 }
 
-fn is_due(record: &BucketRecord, now: Wall) -> bool {
+fn is_due(run: &Run<'_, '_>) -> bool {
+    let record = run.record;
     let settings = &record.settings;
     let interval_ms =
         (settings.points_kept_ms / INSPECTIONS_PER_RETENTION).max(settings.point_interval_ms);
     let interval_ms = match record.inspections.condition {
         BucketCondition::Unchecked => 0,
-        BucketCondition::Intact => interval_ms,
-        BucketCondition::Damaged { .. } => interval_ms.min(DAMAGED_INTERVAL_MS_MAX),
+        // The cluster was upgraded since this finding.
+        BucketCondition::Damaged { .. } if run.may_repair() => 0,
+        _ if is_damaged(record) => interval_ms.min(DAMAGED_INTERVAL_MS_MAX),
+        _ => interval_ms,
     };
 
-    let is_old = now.0.abs_diff(record.inspections.ended_at.0) >= interval_ms;
+    let is_old = run.cx.now.wall.0.abs_diff(record.inspections.ended_at.0) >= interval_ms;
     record.points.newest.is_some() && is_old
 }
 
-/// An ordinary inspection.
-fn inspection(run: &Run<'_, '_>, controls: &Rc<Controls>) -> Inspection {
+/// An ordinary inspection, with the roots that the lanes have named since this time.
+fn inspection(
+    run: &Run<'_, '_>,
+    roots: &Roots,
+    since: Monotonic,
+    controls: &Rc<Controls>,
+) -> Inspection {
     let record = run.record;
+    // Release 0.4.0 has uploaded the local records of an accepted pack again before it called the bucket intact.
+    controls.trusts_accepted.set(!run.may_repair() && record.may_evict());
     Inspection {
         bucket: run.bucket(),
-        generation: record.generation,
-        now: run.cx.now.wall,
+        claim: run.claim(),
+        newest: PointId {
+            generation: record.generation,
+            number: record.points.newest.map_or(0, |point| point.number),
+        },
+        roots: roots.since(since),
+        // With a doubtful clock, only the bucket's own times let points expire.
+        now: if run.cx.fitness.is_clock_confirmed { run.cx.now.wall } else { Wall(0) },
         points_kept_ms: record.settings.points_kept_ms,
         successors_min: record.settings.point_count() as usize,
         is_thorough: false,
-        accepted: record.inspections.accepted.iter().copied().collect(),
         controls: Rc::clone(controls),
     }
-}
-
-/// Names the defects with their topics and offsets.
-fn describe(state: &State, defects: &[Defect]) -> String {
-    let mut text = format!(
-        "objects that restore points need are missing or damaged ({} in all)",
-        defects.len()
-    );
-    for defect in defects.iter().take(8) {
-        _ = write!(text, "; in lane {}, {}", defect.lane, defect.error);
-
-        if defect.error.name.ends_with(".root") || defect.error.name.ends_with(".catalog") {
-            text.push_str(", and with it the records that it lists");
-        }
-        for (partition, offsets) in &defect.offsets {
-            let Some(topic) = state.topic_of(*partition) else { continue };
-            let number = topic.index_of(*partition).unwrap_or(0);
-            let (name, first, last) = (&topic.name, offsets.start, offsets.end.0.saturating_sub(1));
-            _ = write!(text, ", with offsets {first} to {last} of topic {name} partition {number}");
-        }
-        if defect.partition_count > defect.offsets.len() {
-            _ = write!(
-                text,
-                ", and {} more partitions",
-                defect.partition_count - defect.offsets.len()
-            );
-        }
-    }
-    text
 }

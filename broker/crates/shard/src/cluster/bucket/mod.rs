@@ -5,22 +5,29 @@
 //! | `attach` | probes a new bucket | every broker |
 //! | `attach` | waits for all probes, and claims the bucket | the controller leader |
 //! | `points` | takes restore points | the controller leader |
-//! | `inspections` | checks the objects, and deletes unused ones | the controller leader |
+//! | `inspections` | checks the objects, has the lanes repair them, and deletes unused ones | the controller leader |
+//! | `roots`, `findings` | asks the lanes for their roots, and judges the defects | the controller leader |
 //!
 //! Each result becomes a change of the record, which is proposed until the record shows it. Nothing else outlives the
 //! leadership. The lanes upload by themselves: see `log/src/tier/`.
 
 mod attach;
+mod findings;
 mod inspections;
 mod points;
 mod retry;
+mod roots;
 
 use attach::{Attachment, OwnProbe};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_controller::bucket::{BUCKET_TEXT_BYTES_MAX, BucketChange, BucketRecord, BucketRole};
+use corelog_base::limits::CLUSTER_VERSION_0_5;
+use corelog_controller::bucket::{
+    BUCKET_TEXT_BYTES_MAX, BucketChange, BucketRecord, BucketRole, Defects,
+};
 use corelog_controller::{Command, State};
 use corelog_history::Bucket;
-use corelog_history::cut::{CutAddress, CutMessage, CutStep};
+use corelog_history::claim::Claim;
+use corelog_history::cut::{CutAddress, CutMessage};
 use inspections::Inspections;
 use points::Points;
 
@@ -66,7 +73,7 @@ pub(crate) struct KeeperStatus {
 pub(crate) struct KeeperOrders {
     pub commands: Vec<Command>,
     /// Each goes to the leader of its lane.
-    pub steps: Vec<(CutAddress, CutStep)>,
+    pub messages: Vec<(CutAddress, CutMessage)>,
 }
 
 /// The arguments of one run of the keeper's duty.
@@ -103,8 +110,15 @@ impl Controller {
 
     /// Takes the answer of a lane's leader. It has an effect only at the next [`Self::run_keeper`].
     pub fn on_cut_answer(&mut self, address: &CutAddress, message: CutMessage) {
-        if let Duty::Owning(owning) = &mut self.keeper.duty {
-            owning.points.on_answer(address, message);
+        match (&mut self.keeper.duty, message) {
+            (Duty::Attaching(attachment), CutMessage::Root(report)) => {
+                attachment.on_root(address, report)
+            }
+            (Duty::Owning(owning), CutMessage::Root(report)) => {
+                owning.inspections.on_root(address, report)
+            }
+            (Duty::Owning(owning), _) => owning.points.on_answer(address, message),
+            _ => {}
         }
     }
 }
@@ -134,7 +148,7 @@ impl Keeper {
             Duty::Attaching(attachment) => attachment.advance(run, &self.probe),
             Duty::Owning(owning) => {
                 owning.points.advance(run);
-                owning.inspections.advance(run);
+                owning.inspections.advance(run, &mut owning.points);
             }
         }
     }
@@ -149,14 +163,29 @@ impl Keeper {
     }
 }
 
-impl Run<'_, '_> {
+impl<'a> Run<'a, '_> {
     fn now(&self) -> Monotonic {
         self.cx.now.monotonic
     }
 
     /// The bucket that the cluster has claimed.
     fn bucket(&self) -> Bucket {
-        self.cx.bucket.at(&self.record.url)
+        self.cx.bucket.at(&self.record.url).without(&self.record.inspections.accepted)
+    }
+
+    /// The cluster's claim. Its attempt matters only during an attachment.
+    fn claim(&self) -> Claim {
+        let BucketRecord { generation, founder, .. } = *self.record;
+        Claim { generation, owner: self.cx.config.cluster, founder, attempt: 0 }
+    }
+
+    /// Whether all brokers know the messages and formats of repairs.
+    fn may_repair(&self) -> bool {
+        self.state.settings().version >= CLUSTER_VERSION_0_5
+    }
+
+    fn defects(&self) -> Option<&'a Defects> {
+        self.record.inspections.condition.defects()
     }
 
     fn propose(&mut self, change: BucketChange) {

@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
-use corelog_controller::bucket::{
-    BucketChange, BucketCondition, InspectionResult, StoredPoint, Successor,
-};
+use corelog_controller::bucket::{BucketChange, StoredPoint, Successor};
+use corelog_history::Job;
+use corelog_history::claim::Standing;
 use corelog_history::cut::{CutAddress, CutMessage, CutStep};
-use corelog_history::point::{self, LanePoint, PointId, RestorePoint};
-use corelog_history::{Job, claim};
+use corelog_history::point::{LanePoint, PointId, RestorePoint};
 use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::LaneId;
 
+use super::findings::CONFIRMATION_TIME;
 use super::retry::Retry;
 use super::{Proposal, Run};
 
@@ -31,9 +31,8 @@ const PREPARE_TIME_MAX: Nanos = Nanos::from_secs(120);
 /// Pause after a failed attempt. The lanes do their upkeep only between attempts.
 const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(250), longest: Nanos::from_secs(16) };
 
-const CLAIM_MISSING: &str = "the claim of this cluster is missing, so the bucket was emptied or replaced. \
-     Bring its objects back. If they are lost, `corelog bucket verify --accept-loss` deletes all records that are not on the disks, \
-     and begins afresh";
+pub const CLAIM_MISSING: &str = "the claim of this cluster is missing or damaged, and so is its newest \
+    restore point: the bucket was emptied, replaced or set back";
 
 #[derive(Debug, Default)]
 pub(super) struct Points {
@@ -41,14 +40,35 @@ pub(super) struct Points {
     retry: Retry,
     /// This leadership has seen that the bucket is still its own. Outdated data directories find out at their start.
     is_checked: bool,
+    claim: ClaimState,
+}
+
+/// The cluster's claim at the last look.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum ClaimState {
+    #[default]
+    Unknown,
+    Present,
+    /// The cause of its loss may have taken other objects too, so an inspection has to follow.
+    Rewritten,
+    MissingSince(Monotonic),
+    /// The claim has stayed missing for too long to be a passing error.
+    Lost,
+}
+
+/// The result of a look at the claims and points.
+#[derive(Clone, Copy, Debug)]
+struct Look {
+    standing: Standing,
+    newest_point: Option<PointId>,
+    has_rewritten: bool,
 }
 
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
     Waiting,
-    /// Yields the newest generation and the newest point in the bucket.
-    Checking(Job<Result<(u64, Option<PointId>), BucketError>>),
+    Checking(Job<Result<Look, BucketError>>),
     Cutting(Cut),
     Numbering {
         cut: Cut,
@@ -83,6 +103,24 @@ impl Points {
         self.retry.failure()
     }
 
+    /// Returns [`ClaimState::Rewritten`] only once.
+    pub fn take_claim_state(&mut self) -> ClaimState {
+        let state = self.claim;
+        if state == ClaimState::Rewritten {
+            self.claim = ClaimState::Present;
+        }
+        state
+    }
+
+    /// Other work has missed the claim, so the next look does not wait for a point.
+    pub fn doubt_claim(&mut self) {
+        self.is_checked = false;
+        // A lane that lacks the claim would keep this step waiting for minutes.
+        if matches!(&self.stage, Stage::Cutting(cut) if cut.step == Some(CutStep::Prepare)) {
+            self.stage = Stage::Waiting;
+        }
+    }
+
     pub fn on_answer(&mut self, address: &CutAddress, message: CutMessage) {
         if let Stage::Cutting(cut) = &mut self.stage
             && cut.attempt == address.attempt
@@ -115,16 +153,10 @@ impl Points {
             Stage::Waiting if !self.retry.is_over(run.now()) || self.is_checked && !is_due(run) => {
                 return None;
             }
-            Stage::Waiting => {
-                let bucket = run.bucket();
-                Ok(Stage::Checking(Job::new(async move {
-                    let newest_point = point::list(&bucket).await?.last().map(|point| point.id);
-                    Ok((claim::newest_generation(&bucket).await?, newest_point))
-                })))
-            }
+            Stage::Waiting => Ok(Stage::Checking(look(run))),
             Stage::Checking(job) => {
                 let found = job.poll()?.map_err(|error| error.to_string());
-                found.and_then(|found| check_ownership(run, found)).map(|()| {
+                found.and_then(|found| self.check_ownership(run, found)).map(|()| {
                     self.is_checked = true;
                     if is_due(run) {
                         return Stage::Cutting(Cut::new(run));
@@ -166,6 +198,33 @@ impl Points {
             }
         })
     }
+
+    /// Fails if another cluster writes to the bucket, or the bucket is not the one that was claimed.
+    fn check_ownership(&mut self, run: &mut Run<'_, '_>, look: Look) -> Result<(), String> {
+        if let Standing::Superseded { generation } = look.standing {
+            return Err(supersede(run, Successor::Claim { generation }));
+        }
+        let last_numbered =
+            PointId { generation: run.record.generation, number: run.record.points.number };
+        if let Some(PointId { number, .. }) = look.newest_point.filter(|id| *id > last_numbered) {
+            return Err(supersede(run, Successor::ListedPoint { number }));
+        }
+
+        if look.standing == Standing::Owner {
+            let was_lost = look.has_rewritten || self.claim == ClaimState::Rewritten;
+            self.claim = if was_lost { ClaimState::Rewritten } else { ClaimState::Present };
+            return Ok(());
+        }
+        self.is_checked = false;
+        self.claim = match self.claim {
+            ClaimState::MissingSince(since) if run.now() >= since + CONFIRMATION_TIME => {
+                ClaimState::Lost
+            }
+            ClaimState::MissingSince(_) | ClaimState::Lost => self.claim,
+            _ => ClaimState::MissingSince(run.now()),
+        };
+        Err(CLAIM_MISSING.into())
+    }
 }
 
 fn is_due(run: &Run<'_, '_>) -> bool {
@@ -180,32 +239,28 @@ fn is_due(run: &Run<'_, '_>) -> bool {
     })
 }
 
-/// Fails if another cluster writes to the bucket, or the bucket is not the one that was claimed.
-fn check_ownership(
-    run: &mut Run<'_, '_>,
-    (claimed, newest_point): (u64, Option<PointId>),
-) -> Result<(), String> {
-    let (record, generation) = (run.record, run.record.generation);
-    if claimed > generation {
-        return Err(supersede(run, Successor::Claim { generation: claimed }));
-    }
-    if claimed < generation {
-        if !record.is_emptied() {
-            let finding = CLAIM_MISSING.into();
-            let condition = BucketCondition::Damaged { finding, objects: Vec::new() };
-            let ended_at = record.inspections.ended_at;
-            let result =
-                InspectionResult { condition, ended_at, verified_at: 0, erased: Vec::new() };
-            run.propose(BucketChange::Inspected { generation, result });
-        }
-        return Err(CLAIM_MISSING.into());
-    }
+/// Looks at the claims and points, and writes a lost claim again unless there is a sign of a successor.
+fn look(run: &Run<'_, '_>) -> Job<Result<Look, BucketError>> {
+    let bucket = run.bucket();
+    let claim = run.claim();
+    let points = run.record.points;
+    let last_numbered = PointId { generation: claim.generation, number: points.number };
 
-    match newest_point.filter(|id| id.generation == generation && id.number > record.points.number)
-    {
-        Some(PointId { number, .. }) => Err(supersede(run, Successor::ListedPoint { number })),
-        None => Ok(()),
-    }
+    Job::new(async move {
+        let (standing, newest_point) = claim.check(&bucket).await?;
+        if standing == Standing::Unclaimed
+            && newest_point <= Some(last_numbered)
+            && let Some(own) = points.newest
+            && claim.rewrite(&bucket, own.number, own.time).await?
+        {
+            tracing::warn!(
+                "the cluster's claim was missing or damaged, and is in the bucket again"
+            );
+            let (standing, newest_point) = claim.check(&bucket).await?;
+            return Ok(Look { standing, newest_point, has_rewritten: true });
+        }
+        Ok(Look { standing, newest_point, has_rewritten: false })
+    })
 }
 
 /// Gives up the bucket. If the proposal is lost, the next attempt finds the same evidence, or a later point.
@@ -282,7 +337,7 @@ impl Cut {
             let addresses =
                 self.lanes.iter().map(|&lane| CutAddress { controller, attempt, generation, lane });
             let addresses = addresses.filter(|address| !self.stored.contains_key(&address.lane));
-            run.orders.steps.extend(addresses.map(|address| (address, step)));
+            run.orders.messages.extend(addresses.map(|address| (address, CutMessage::Do(step))));
         }
         None
     }

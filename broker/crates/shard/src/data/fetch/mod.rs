@@ -355,6 +355,14 @@ impl FetchHandler<'_> {
         let partition = job.fetch.partitions[job.found.len()].partition;
         let role = job.read_role;
 
+        let read = match read {
+            Read::Corrupt { .. } | Read::MarkedLost { .. }
+                if let Some(local) = self.partitions.get(partition) =>
+            {
+                self.lanes[local.lane()].fall_back_to_bucket(partition, read)
+            }
+            _ => read,
+        };
         match read {
             Read::Ready { bytes } => {
                 let listed: usize =

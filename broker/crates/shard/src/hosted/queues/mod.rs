@@ -134,7 +134,7 @@ impl Queues {
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
-        lane: &Lane,
+        lane: &mut Lane,
         partition: PartitionId,
         id: ReadId,
         read: Read,
@@ -142,7 +142,15 @@ impl Queues {
     ) {
         if let Some(HostedPartition { host, .. }) = self.hosted.get_mut(&partition) {
             match host.serving() {
-                Some(serving) => serving.machine.reader.on_read(cx, lane, id, read, &pieces),
+                Some(serving) => {
+                    let reader = &mut serving.machine.reader;
+                    let read = if reader.awaits(partition, id) {
+                        lane.fall_back_to_bucket(partition, read)
+                    } else {
+                        read
+                    };
+                    reader.on_read(cx, lane, id, read, &pieces);
+                }
                 None => host.on_read(cx, lane, id, read, &pieces),
             }
         }

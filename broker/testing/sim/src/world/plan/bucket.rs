@@ -14,6 +14,8 @@ pub struct BucketPlan {
     pub fault_period: u64,
     /// Every order fails between these times.
     pub outage: (u64, u64),
+    /// Lasting damage follows one in so many writes.
+    pub damage_period: Option<u64>,
 }
 
 impl Plan {
@@ -39,6 +41,7 @@ impl Plan {
             latency: pick(random, &[MILLIS, 5 * MILLIS, 40 * MILLIS]),
             fault_period: pick(random, &[0, 30, 200]),
             outage: (outage_at, outage_at + pick(random, &[0, 0, SECOND])),
+            damage_period: None,
         };
         // Records leave the disks only with their segment.
         let segment_bytes =
@@ -48,6 +51,17 @@ impl Plan {
         let floods_queues = self.theme == Theme::Flood && self.queues > 0;
         let memory_bytes = if floods_queues { 64 << 20 } else { self.memory_bytes };
         Self { bucket: Some(bucket), segment_bytes, memory_bytes, ..self }
+    }
+
+    pub fn with_bucket_damage(self) -> Self {
+        let mut plan = self.with_bucket();
+        let random = &mut Random::new(plan.seed ^ 0x00da_3a6e);
+        if let Some(bucket) = &mut plan.bucket {
+            bucket.damage_period = Some(pick(random, &[8, 20, 50]));
+            // The disks can make up only for the records that they still have.
+            bucket.local_retention_ms = pick(random, &[0, 500, 3_000]);
+        }
+        plan
     }
 
     /// Lower bound for the window of a queue.

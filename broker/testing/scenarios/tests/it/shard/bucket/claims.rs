@@ -124,23 +124,20 @@ fn cluster_goes_on_with_an_empty_bucket_after_the_operator_has_accepted_the_loss
     scene.produce(partition, "still on the disks");
     scene.checkpoint();
     scene.bucket().names("").iter().for_each(|name| scene.bucket().tamper(name, None));
-    scene.operate(BucketAction::Checkpoint);
-    assert!(!scene.record().may_evict());
+    assert!(scene.verify().is_emptied());
+    assert_eq!(scene.bucket().names("claims/"), []);
 
-    // The flag for a successor gives up no records.
-    scene.operate(BucketAction::Detach);
-    let reason = scene.attach(&BucketOperate { takes_over: true, ..attachment() }).unwrap_err();
-    assert!(reason.contains("Check the URL"), "{reason}");
-    assert_eq!(scene.query(OffsetsQuery::bounds(partition)).log_start.0, 0);
-
-    scene.operate(BucketAction::AcceptLoss);
+    scene.attach(&BucketOperate { takes_over: true, ..attachment() }).unwrap();
+    assert!(scene.loss().contains("offsets 0 to"));
+    scene.accept_loss();
     scene.evict(partition);
     assert!(!scene.is_on_a_disk("still on the disks"));
 
     scene.checkpoint();
     for scene in &mut [scene.drill(), scene] {
-        let log_start = scene.query(OffsetsQuery::bounds(partition)).log_start.0;
-        assert!(log_start > 0);
-        assert_eq!(scene.read_from(0, partition, log_start).values, ["still on the disks"]);
+        assert_eq!(scene.query(OffsetsQuery::bounds(partition)).log_start.0, 0);
+        let reading = scene.read_at(scene.leader(partition), partition);
+        assert_eq!(reading.corrupt_count, 1);
+        assert_eq!(reading.values, ["still on the disks"]);
     }
 }

@@ -72,24 +72,6 @@ pub fn sweep_leaves_the_uploads_behind_the_newest_point() {
 }
 
 #[test]
-fn missing_catalog_stops_the_sweep_and_the_eviction_until_it_is_back() {
-    let (mut scene, partition) = evicted();
-    scene.checkpoint();
-    let catalogs: Vec<_> = scene
-        .bucket()
-        .names(".catalog")
-        .into_iter()
-        .map(|name| (scene.bucket().content(&name), name))
-        .collect();
-    catalogs.iter().for_each(|(_, name)| scene.bucket().tamper(name, None));
-    assert!(!scene.verify().may_evict());
-
-    catalogs.into_iter().for_each(|(content, name)| scene.bucket().tamper(&name, content));
-    assert!(scene.verify().may_evict());
-    assert_eq!(scene.values(partition), ["the first record"]);
-}
-
-#[test]
 fn verification_names_the_records_of_a_damaged_pack_and_the_operator_can_accept_the_loss() {
     let (mut scene, partition) = evicted();
     scene.checkpoint();
@@ -98,10 +80,9 @@ fn verification_names_the_records_of_a_damaged_pack_and_the_operator_can_accept_
     content[100] ^= 1;
     scene.bucket().tamper(&pack, Some(content.into()));
 
-    let BucketCondition::Damaged { finding, .. } = scene.verify().inspections.condition else {
-        panic!("intact")
-    };
-    assert!(finding.contains("offsets 0 to") && finding.contains("topic t partition"), "{finding}");
+    let finding = scene.loss();
+    assert!(finding.contains("up to 1 records"), "{finding}");
+    assert!(finding.contains("offsets 0 to 0 of topic t partition"), "{finding}");
     scene.produce(partition, "the next record");
     scene.evict(partition);
     assert!(scene.is_on_a_disk("the next record"));
@@ -211,23 +192,19 @@ fn one_sweep_removes_the_orphans_of_fifty_kills() {
 }
 
 #[test]
-fn lane_goes_on_after_the_loss_of_its_root_or_of_a_catalog_is_accepted() {
+fn lane_goes_on_with_all_records_after_the_loss_of_all_roots_or_catalogs() {
     for kind in [".root", ".catalog"] {
         let (mut scene, partition) = evicted();
         scene.checkpoint();
         scene.bucket().names(kind).iter().for_each(|name| scene.bucket().tamper(name, None));
-        scene.verify();
 
-        scene.operate(BucketAction::AcceptLoss);
         scene.produce(partition, "the next record");
         scene.evict(partition);
         scene.checkpoint();
         assert!(!scene.is_on_a_disk("the next record"));
 
         for scene in &mut [scene.drill(), scene] {
-            let reading = scene.read_at(scene.leader(partition), partition);
-            assert!(reading.corrupt_count > 0);
-            assert_eq!(reading.values, ["the next record"]);
+            assert_eq!(scene.values(partition), ["the first record", "the next record"]);
         }
     }
 }

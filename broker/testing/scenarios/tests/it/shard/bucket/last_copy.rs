@@ -21,11 +21,9 @@ fn is_read_of_pack(order: &BucketOrder) -> bool {
     matches!(order, BucketOrder::Get { name, .. } if name.ends_with(".pack"))
 }
 
-fn lose_and_accept(scene: &mut Scene, objects: &[Box<str>]) {
-    objects.iter().for_each(|name| scene.bucket().tamper(name, None));
-    assert!(!scene.verify().may_evict());
-    scene.operate(BucketAction::AcceptLoss);
-    scene.pass(EVICTION);
+fn lose_and_repair(scene: &mut Scene, objects: &[Box<str>]) {
+    scene.lose(objects);
+    assert!(scene.verify().may_evict());
 }
 
 #[test]
@@ -83,14 +81,13 @@ fn records_of_a_lost_object_are_uploaded_again_if_the_disks_have_them() {
         scene.produce(partition, "on three disks");
         scene.checkpoint();
 
-        // A lost index takes the evicted record with it.
-        let (lost, expected) = match kind {
-            ".pack" => {
-                (scene.objects_with("on three disks"), vec!["the first record", "on three disks"])
-            }
-            _ => (scene.bucket().names(kind), vec!["on three disks"]),
+        let lost = if kind == ".pack" {
+            scene.objects_with("on three disks")
+        } else {
+            scene.bucket().names(kind)
         };
-        lose_and_accept(&mut scene, &lost);
+        let expected = ["the first record", "on three disks"];
+        lose_and_repair(&mut scene, &lost);
         scene.configure("local.retention.ms", "0");
         scene.evict(partition);
         scene.checkpoint();
@@ -116,7 +113,7 @@ fn neither_an_undamaged_lane_nor_a_later_claim_uploads_records_again() {
     scene.checkpoint();
     scene.operate(BucketAction::Hold);
     let lost = scene.objects_with("in a lost pack");
-    lose_and_accept(&mut scene, &lost);
+    lose_and_repair(&mut scene, &lost);
 
     scene.operate(BucketAction::Detach);
     scene.attach(&attachment()).unwrap();
@@ -131,14 +128,14 @@ fn erasure_finds_the_first_upload_of_a_record_that_was_uploaded_again() {
     let partition = scene.partitions[1];
     let other = scene.create(&topic_create("other", 3))[1];
     scene.configure("remote.storage.enable", "false");
+    scene.produce(partition, "in a lost pack");
+    scene.checkpoint();
     scene.produce(partition, "a secret");
     scene.produce(other, "the neighbor");
     scene.evict(other);
     scene.checkpoint();
-    scene.produce(partition, "in a lost pack");
-    scene.checkpoint();
     let lost = scene.objects_with("in a lost pack");
-    lose_and_accept(&mut scene, &lost);
+    lose_and_repair(&mut scene, &lost);
     assert_eq!(scene.objects_with("a secret").len(), 2);
 
     scene.administer(&TopicDelete { name: "t".into(), timeout_ms: 0 });
@@ -159,7 +156,9 @@ fn missing_pack_stops_the_eviction_also_during_a_verification() {
         scene.produce(scene.partitions[1], text);
         scene.checkpoint();
     }
-    scene.set_bucket_fault(|order| is_read_of_pack(order).then(|| unavailable(order)));
+    scene.evict(scene.partitions[1]);
+    let slow = scene.objects_with("slow pack").remove(0);
+    scene.set_bucket_fault(move |order| (*order.name() == *slow).then(|| unavailable(order)));
     scene.operate(BucketAction::Verify);
 
     scene.objects_with("lost pack").iter().for_each(|name| scene.bucket().tamper(name, None));
@@ -172,7 +171,7 @@ fn corrupt_pack_stays_a_finding_until_it_is_put_back_and_needs_no_second_verific
     let mut scene = Scene::new();
     scene.attach(&BucketOperate { point_interval_ms: Some(5_000), ..attachment() }).unwrap();
     scene.produce(scene.partitions[1], "the record");
-    scene.checkpoint();
+    scene.evict(scene.partitions[1]);
     let pack = scene.objects_with("the record").remove(0);
     let content = scene.bucket().content(&pack).unwrap();
     scene.bucket().tamper(&pack, Some(vec![0; content.len()].into()));

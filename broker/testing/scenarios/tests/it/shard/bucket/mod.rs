@@ -3,12 +3,14 @@
 mod claims;
 mod compaction;
 mod deletion;
+mod every_object;
 mod last_copy;
 mod outage;
 mod planted;
 mod points;
 mod public_reports;
 mod reading;
+mod repair;
 mod salvage;
 pub mod scene;
 mod unfit_brokers;

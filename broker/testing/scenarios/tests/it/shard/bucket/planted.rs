@@ -4,12 +4,13 @@ use std::panic::catch_unwind;
 
 use corelog_base::planted::{self, Bug};
 
-use super::{deletion, points, reading};
+use super::{deletion, points, reading, repair};
 
 fn scenario_of(bug: Bug) -> fn() {
     match bug {
         Bug::UploadsUncommitted => reading::leader_without_a_quorum_uploads_nothing,
         Bug::SweepsUnfinishedUpload => deletion::sweep_leaves_the_uploads_behind_the_newest_point,
+        Bug::RepairListsForeignPack => repair::repair_never_lists_a_pack_of_the_superseded_cluster,
         Bug::RestoreKeepsProducer => points::surviving_producer_cannot_commit_the_rest_of_a_transaction_that_the_restore_has_cut,
         _ => panic!("{bug:?} has no scenario"),
     }

@@ -65,7 +65,7 @@ impl Scene {
     }
 
     #[track_caller]
-    fn until_record(&mut self, is_reached: impl Fn(&BucketRecord) -> bool) -> BucketRecord {
+    pub fn until_record(&mut self, is_reached: impl Fn(&BucketRecord) -> bool) -> BucketRecord {
         for _ in 0..600 {
             if is_reached(&self.record()) {
                 return self.record();
@@ -104,6 +104,28 @@ impl Scene {
     pub fn verify(&mut self) -> BucketRecord {
         let version = self.operate(BucketAction::Verify);
         self.until_record(|record| record.inspections.verified_at >= version)
+    }
+
+    /// Verifies the bucket, and returns the finding about its lost records.
+    #[track_caller]
+    pub fn loss(&mut self) -> String {
+        self.verify().inspections.condition.defects().expect("a loss").finding.to_string()
+    }
+
+    #[track_caller]
+    pub fn accept_loss(&mut self) {
+        self.operate(BucketAction::AcceptLoss);
+        self.until_record(BucketRecord::may_evict);
+    }
+
+    pub fn lose(&self, objects: &[Box<str>]) {
+        assert!(!objects.is_empty());
+        objects.iter().for_each(|name| self.bucket().tamper(name, None));
+    }
+
+    /// Removes the objects whose names contain this text.
+    pub fn lose_all(&self, part: &str) {
+        self.lose(&self.bucket().names(part));
     }
 
     pub fn configure(&mut self, name: &str, value: &str) {

@@ -1,0 +1,120 @@
+//! Reads objects that may be missing or damaged. A single wrong answer of the store proves nothing,
+//! so each read here is repeated before it counts as failed.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use corelog_base::io::bucket::{BucketError, BucketErrorKind};
+use corelog_protocol::entry::{ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+
+use crate::{Bucket, LaneFolder, ObjectId, ObjectKind, ObjectRef, entries, names};
+
+const READS_MAX: usize = 3;
+
+/// The sizes of the objects in a folder. A listing may be stale, so it only raises suspicions.
+pub(crate) struct Listing(BTreeMap<(ObjectId, ObjectKind), u64>);
+
+/// A batch whose checksums hold.
+#[derive(Clone, Copy, Debug)]
+pub struct IntactEntry<'a> {
+    pub header: EntryHeader,
+    /// The whole entry, and its position in the pack.
+    pub bytes: &'a [u8],
+    pub position: u32,
+}
+
+impl Listing {
+    pub async fn load(bucket: &Bucket, folder: LaneFolder) -> Result<Self, BucketError> {
+        let listed = bucket.list(&folder.path()).await?;
+        let sizes =
+            listed.iter().filter_map(|object| Some((names::parse(&object.name)?, object.bytes)));
+        Ok(Self(sizes.collect()))
+    }
+
+    pub fn has(&self, object: ObjectRef, kind: ObjectKind) -> bool {
+        self.0.get(&(object.id, kind)) == Some(&object.bytes.into())
+    }
+
+    /// All objects, the oldest first.
+    pub fn objects(&self) -> impl DoubleEndedIterator<Item = (ObjectId, ObjectKind)> {
+        self.0.keys().copied()
+    }
+
+    pub fn newest_first(&self, wanted: ObjectKind) -> impl Iterator<Item = ObjectId> {
+        self.objects().rev().filter_map(move |(id, kind)| (kind == wanted).then_some(id))
+    }
+}
+
+/// Repeats a read that has met a defect.
+///
+/// # Errors
+/// The outer error is a failure of the bucket, and the inner one a defect of the object.
+pub async fn confirmed<T>(
+    read: impl AsyncFn() -> Result<T, BucketError>,
+) -> Result<Result<T, BucketError>, BucketError> {
+    let mut count = 1;
+    loop {
+        match read().await {
+            Err(error) if error.kind == BucketErrorKind::Unavailable => return Err(error),
+            Err(_) if count < READS_MAX => count += 1,
+            result => return Ok(result),
+        }
+    }
+}
+
+/// Reads as much of a pack as exists. The result is empty if the pack is missing.
+pub(crate) async fn read_remains(
+    bucket: &Bucket,
+    folder: LaneFolder,
+    pack: ObjectId,
+) -> Result<Bytes, BucketError> {
+    let name = folder.name(pack, ObjectKind::Pack);
+    let mut best = Bytes::new();
+    let mut best_bytes = 0;
+
+    for _ in 0..READS_MAX {
+        let Ok(content) = confirmed(async || bucket.get(&name, None).await).await? else { break };
+        let intact_bytes: usize = intact_entries(&content).map(|entry| entry.bytes.len()).sum();
+        if intact_bytes == content.len() {
+            return Ok(content);
+        }
+        if intact_bytes >= best_bytes {
+            best = content;
+            best_bytes = intact_bytes;
+        }
+    }
+    Ok(best)
+}
+
+/// The intact batches in the bytes of a pack. Behind a damaged header, it searches for the next one.
+pub fn intact_entries(pack: &[u8]) -> impl Iterator<Item = IntactEntry<'_>> {
+    let mut next = 0;
+    std::iter::from_fn(move || {
+        loop {
+            let position = next as u32;
+            let rest = pack.get(next..)?;
+            if EntryHeader::decode(rest).is_err() {
+                next += ENTRY_ALIGNMENT;
+                continue;
+            }
+
+            let (header, bytes) = entries(rest).next()?;
+            next += bytes.len();
+            let entry = IntactEntry { header, bytes, position };
+            let is_intact = header.check_body(entry.body()).is_ok() || header.is_lost(entry.body());
+            if is_intact && header.kind == EntryKind::Batch {
+                return Some(entry);
+            }
+        }
+    })
+}
+
+impl IntactEntry<'_> {
+    pub fn body(&self) -> &[u8] {
+        &self.bytes[ENTRY_HEADER_BYTES..][..self.header.body_len as usize]
+    }
+
+    pub(crate) fn end(&self) -> u32 {
+        self.position + self.bytes.len() as u32
+    }
+}

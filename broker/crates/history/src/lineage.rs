@@ -1,0 +1,69 @@
+//! Tells a lane's own objects from those of superseded clusters in the same folder.
+//!
+//! Take a restore from root 40, whose former cluster has gone on to root 45. Both clusters give the
+//! same offsets to different records, so a repair must never list a pack of the other one. Therefore
+//! each generation has its own numbers, and the lane remembers that it has skipped 41 and above.
+
+use corelog_base::io::bucket::BucketError;
+
+use crate::damage::Listing;
+use crate::{Bucket, LaneFolder, ObjectId};
+
+const NUMBERS_PER_GENERATION: u64 = 1_000_000_000;
+const SKIPS_MAX: usize = 256;
+
+/// The numbers that a lane has not used. Each pair has the first one, and the next used one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SkippedNumbers(pub Vec<(u64, u64)>);
+
+/// The objects that were written for a lane's root and its predecessors.
+#[derive(Clone, Debug)]
+pub struct Lineage {
+    pub folder: LaneFolder,
+    /// Number of that root.
+    pub number: u64,
+    pub skipped: SkippedNumbers,
+}
+
+impl SkippedNumbers {
+    /// Returns the number for the upload that follows the root `last`.
+    pub fn next_number(&mut self, last: u64, generation: u64) -> u64 {
+        let first = generation.saturating_sub(1).saturating_mul(NUMBERS_PER_GENERATION) + 1;
+        if first <= last + 1 {
+            return last + 1;
+        }
+
+        self.0.push((last + 1, first));
+        // Joining two ranges only keeps a repair from the oldest packs.
+        if self.0.len() > SKIPS_MAX {
+            let (oldest, _) = self.0.remove(0);
+            let (start, _) = &mut self.0[0];
+            *start = oldest;
+        }
+        first
+    }
+}
+
+impl Lineage {
+    pub(crate) fn contains(&self, object: ObjectId) -> bool {
+        let is_skipped = |(first, next): &(u64, u64)| (*first..*next).contains(&object.number);
+        object.number <= self.number && !self.skipped.0.iter().any(is_skipped)
+    }
+}
+
+/// The latest generation that has written to these folders. Its claim and its points may be lost.
+///
+/// # Errors
+/// The bucket fails.
+pub async fn last_writer(
+    bucket: &Bucket,
+    folders: impl IntoIterator<Item = LaneFolder>,
+) -> Result<u64, BucketError> {
+    let mut generation = 0;
+    for folder in folders {
+        if let Some((newest, _)) = Listing::load(bucket, folder).await?.objects().next_back() {
+            generation = generation.max(newest.number.div_ceil(NUMBERS_PER_GENERATION));
+        }
+    }
+    Ok(generation)
+}

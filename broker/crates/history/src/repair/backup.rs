@@ -1,0 +1,174 @@
+//! Reads a backup that is damaged, for a restore or for a renewal.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use corelog_base::io::bucket::BucketError;
+use corelog_protocol::batch::BatchHeader;
+use corelog_protocol::entry::EntryHeader;
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+
+use super::outcomes::Outcomes;
+use crate::damage::{Listing, confirmed, read_remains};
+use crate::{
+    Bucket, Catalog, Extent, Index, IntactEntry, Lineage, ObjectId, ObjectKind, PackRef, Root,
+    StoredPack, Table, intact_entries,
+};
+
+/// Makes the catalogs of a backup from its packs, in memory. The packs have `bytes` in all.
+///
+/// Returns `None` unless the newest packs add up to exactly that, and each transaction's outcome is
+/// certain. A mix with an older backup could have a value without its tombstone.
+///
+/// # Errors
+/// The bucket fails.
+pub async fn rebuild_backup(
+    bucket: &Bucket,
+    lineage: &Lineage,
+    bytes: u64,
+    history_end: impl Fn(PartitionId) -> Offset,
+) -> Result<Option<Vec<Catalog>>, BucketError> {
+    let Some(packs) = find_packs(bucket, lineage, bytes, history_end).await? else {
+        return Ok(None);
+    };
+
+    let mut catalogs = Vec::new();
+    let mut outcomes = BTreeMap::<PartitionId, Outcomes>::new();
+    for pack in packs.into_iter().rev() {
+        let content = read_remains(bucket, lineage.folder, pack.object.id).await?;
+        let mut extents = Vec::<(PartitionId, Extent)>::new();
+        let mut intact_bytes = 0;
+
+        for entry in intact_entries(&content) {
+            let partition = entry.header.partition;
+            let extent = Extent::of(&entry);
+            if extents.last().is_some_and(|(of, last)| (*of, last.next) > (partition, extent.first))
+            {
+                return Ok(None);
+            }
+            if !extents.last_mut().is_some_and(|(of, last)| *of == partition && last.join(&extent))
+            {
+                extents.push((partition, extent));
+            }
+            outcomes.entry(partition).or_default().on_batch_of_backup(&entry, pack.object.id);
+            intact_bytes += extent.bytes;
+        }
+        if intact_bytes != pack.object.bytes {
+            return Ok(None);
+        }
+
+        let mut catalog = Catalog::default();
+        catalog.add(StoredPack { pack, extents });
+        catalogs.push(catalog);
+    }
+
+    for (partition, outcomes) in outcomes {
+        let Some(aborted) = outcomes.aborted() else { return Ok(None) };
+        for catalog in &mut catalogs {
+            catalog.add_aborted(partition, aborted);
+        }
+    }
+    Ok(Some(catalogs))
+}
+
+/// The packs of the backup, the newest first.
+async fn find_packs(
+    bucket: &Bucket,
+    lineage: &Lineage,
+    bytes: u64,
+    history_end: impl Fn(PartitionId) -> Offset,
+) -> Result<Option<Vec<PackRef>>, BucketError> {
+    let listing = Listing::load(bucket, lineage.folder).await?;
+    let in_history = packs_of_history(bucket, lineage, &listing).await?;
+    let is_candidate = |id: &ObjectId| lineage.contains(*id) && !in_history.contains(id);
+    let candidates: Vec<_> = listing.newest_first(ObjectKind::Pack).filter(is_candidate).collect();
+
+    let mut packs = Vec::<PackRef>::new();
+    let mut found_bytes = 0;
+    for of_upload in candidates.chunk_by(|one, next| one.number == next.number) {
+        if found_bytes >= bytes {
+            break;
+        }
+        let mut found = Vec::new();
+        for id in of_upload {
+            let content = read_remains(bucket, lineage.folder, *id).await?;
+            let entries: Vec<_> = intact_entries(&content).collect();
+            if entries
+                .iter()
+                .all(|entry| entry.header.base_offset >= history_end(entry.header.partition))
+            {
+                found.extend(PackRef::with_entries(*id, content.len(), &entries));
+            }
+        }
+
+        // The packs of a failed upload overlap those of its repetition, which reach at least as far.
+        found.sort_by_key(|pack| Reverse(pack.end_lsn));
+        for pack in found {
+            if packs.last().is_none_or(|later| pack.end_lsn <= later.first_lsn) {
+                found_bytes += u64::from(pack.object.bytes);
+                packs.push(pack);
+            }
+        }
+    }
+    Ok((found_bytes == bytes).then_some(packs))
+}
+
+/// The packs that the newest readable root has in its history. They need not be read.
+async fn packs_of_history(
+    bucket: &Bucket,
+    lineage: &Lineage,
+    listing: &Listing,
+) -> Result<BTreeSet<ObjectId>, BucketError> {
+    let mut packs = BTreeSet::new();
+    for id in listing.newest_first(ObjectKind::Root).filter(|id| lineage.contains(*id)) {
+        let Some(root) = Root::find(bucket, lineage.folder, id).await? else { continue };
+        for stored in &root.history {
+            let table =
+                confirmed(async || Table::load(bucket, lineage.folder, stored).await).await?;
+            packs.extend(table.unwrap_or_default().packs.iter().map(|pack| pack.object.id));
+        }
+        break;
+    }
+    Ok(packs)
+}
+
+/// Finds batches that a renewal cannot read from the disk, in the objects that it replaces. Returns
+/// those with the lowest of these LSNs, from one pack. Aborted batches are left out.
+///
+/// # Errors
+/// The bucket fails, or the root is unreadable.
+pub async fn find_copies(
+    index: Index,
+    mut lsns: Range<Lsn>,
+) -> Result<Vec<(EntryHeader, Bytes)>, BucketError> {
+    let root = index.root().await?;
+    let mut copies = BTreeMap::new();
+
+    for stored in root.spare.iter().chain(&root.backup) {
+        let load = async || Catalog::load(index.bucket(), index.folder(), stored).await;
+        let Ok(catalog) = confirmed(load).await? else { continue };
+        let is_wanted = |entry: &IntactEntry<'_>| {
+            let Ok(batch) = BatchHeader::decode(entry.body()) else { return false };
+            let mut ranges = catalog.aborted(entry.header.partition).iter();
+            let is_aborted = batch.flags.is_transactional()
+                && ranges.any(|range| range.contains(batch.producer_id, entry.header.base_offset));
+            !is_aborted && !entry.header.is_lost(entry.body())
+        };
+
+        for pack in catalog.packs() {
+            if pack.end_lsn <= lsns.start || pack.first_lsn >= lsns.end {
+                continue;
+            }
+            let content = read_remains(index.bucket(), index.folder(), pack.object.id).await?;
+            for entry in intact_entries(&content) {
+                if lsns.contains(&entry.header.lsn) && is_wanted(&entry) {
+                    copies.insert(entry.header.lsn, (entry.header, content.slice_ref(entry.bytes)));
+                    lsns.end = lsns.end.min(pack.end_lsn);
+                }
+            }
+        }
+    }
+    Ok(copies.into_values().filter(|(header, _)| header.lsn < lsns.end).collect())
+}

@@ -1,0 +1,453 @@
+//! A *repair* gives a lane a root that needs no missing or damaged object, as far as other objects
+//! or the disks have its records. It deletes nothing, and can be repeated at any time.
+//!
+//! | lost | made up for by |
+//! | --- | --- |
+//! | root | an earlier root, and the packs that were written since |
+//! | catalog | its packs |
+//! | pack | its intact batches, another pack with the same batches, or the disks |
+//! | any part of the backup | a renewal from the disks |
+//!
+//! Offsets that remain unreadable stay listed. So readers wait there, inspections name them, and the
+//! next repair searches for them again.
+//!
+//! | word | meaning |
+//! | --- | --- |
+//! | window | The extents of one damaged catalog, or of consecutive lost ones, in memory. |
+//! | piece | An extent in a window, with its pack. |
+//! | placeholder | A pack that was never stored. It stands for offsets whose pack is unknown. |
+//! | rewind | Takes a partition's newest extents off the history, so that the lane uploads them again. |
+//!
+//! Read `window` next, then `search` and `outcomes`. `broker/testing/model/BUCKET.md` has the model.
+
+mod backup;
+mod outcomes;
+mod search;
+mod window;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use backup::{find_copies, rebuild_backup};
+use corelog_base::io::bucket::BucketError;
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+use corelog_protocol::message::AbortedRange;
+use search::Search;
+use window::{Piece, Window};
+
+use crate::catalog::Part;
+use crate::damage::{Listing, confirmed};
+use crate::root::ExpiredLoss;
+use crate::{
+    Catalog, CatalogRef, Lineage, LogStarts, ObjectId, ObjectKind, ObjectRef, PackRef, Root, Table,
+    Times, Upload, claim,
+};
+
+/// The metadata forgets the oldest accepted packs. Beyond so many, the catalogs note the acceptance
+/// themselves, and drop the names of the packs.
+const NAMED_LOSSES_MAX: usize = 1_024;
+const EXPIRED_LOSSES_MAX: usize = 65_536;
+
+/// The facts that a lane gives to its repair.
+#[derive(Debug)]
+pub struct Repair {
+    pub lineage: Lineage,
+    pub root: ObjectRef,
+    pub generation: u64,
+    /// The root has no batch from this LSN on.
+    pub uploaded_end: Lsn,
+    pub starts: LogStarts,
+    /// The partitions with live records in the history. No other record is ever listed again.
+    pub partitions: BTreeMap<PartitionId, Needed>,
+    /// The nonces of the packs that are read although they have the right size.
+    pub suspects: BTreeSet<u64>,
+}
+
+/// A partition whose offsets from the log start up to `history_end` belong in the history.
+#[derive(Debug)]
+pub struct Needed {
+    pub log_start: Offset,
+    pub local_start: Offset,
+    pub history_end: Offset,
+    /// The cleaner has removed no batch from this offset on.
+    pub compacted_end: Offset,
+    /// The lane's aborted ranges. It has all whose marker is not below `aborted_from`.
+    pub aborted: Vec<AbortedRange>,
+    pub aborted_from: Offset,
+    /// No evicted batch has later times.
+    pub latest: Times,
+}
+
+#[derive(Debug)]
+pub struct Repaired {
+    /// The caller stores this root.
+    pub root: Root,
+    /// The new ends in the history of the partitions that were rewound.
+    pub rewound: BTreeMap<PartitionId, Offset>,
+    /// The root lacks records until the lane has renewed its backup.
+    pub needs_renewal: bool,
+    /// The root descends from an earlier one, or lists other packs. It may have erased bytes again.
+    pub has_other_packs: bool,
+}
+
+/// The result of a first look at a catalog.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Verdict {
+    Intact,
+    HasSuspects,
+    Lost,
+}
+
+/// A repair in progress.
+struct Run<'a> {
+    repair: &'a Repair,
+    upload: &'a mut Upload,
+    listing: &'a Listing,
+    search: Search,
+    placeholder: PackRef,
+    given_up: PackRef,
+    /// The packs that the previous repair could not make up for.
+    known_losses: Vec<u64>,
+    expired_losses: Vec<ExpiredLoss>,
+    has_lost_catalog: bool,
+    /// The part of the new history that is complete. It grows towards older catalogs, since the
+    /// outcome of a transaction lies behind its batches.
+    history: Vec<CatalogRef>,
+    rewound: BTreeMap<PartitionId, Offset>,
+    unreadable: BTreeSet<u64>,
+}
+
+impl Repair {
+    /// Stores the new catalogs. Returns `None` if the root stays as it is.
+    ///
+    /// # Errors
+    /// The bucket fails, or lacks the cluster's claim.
+    pub async fn run(mut self, upload: &mut Upload) -> Result<Option<Repaired>, BucketError> {
+        // Without the claim, this broker sees another place or an error page, and all would seem lost.
+        let bucket = upload.bucket.clone();
+        claim::read(&bucket, self.generation).await?;
+
+        let listing = Listing::load(&bucket, upload.folder).await?;
+        let present = confirmed(async || Root::load(&bucket, upload.folder, Some(self.root)).await)
+            .await?
+            .ok();
+        let mut root = match &present {
+            Some(present) => present.clone(),
+            None => self.earlier_root(upload, &listing).await?,
+        };
+        self.suspects.extend(&root.unreadable);
+        let returned = Self::returned_root(upload, &root).await?;
+        if let Some(returned) = &returned {
+            self.suspects.extend(&returned.unreadable);
+            root.replaced = None;
+        }
+
+        let mut run = Run {
+            repair: &self,
+            listing: &listing,
+            search: Search::new(&listing, &self.lineage),
+            placeholder: PackRef::placeholder(upload.next_id(), self.uploaded_end),
+            given_up: PackRef::given_up(upload.next_id(), self.uploaded_end),
+            known_losses: root.unreadable.clone(),
+            expired_losses: std::mem::take(&mut root.expired_losses),
+            has_lost_catalog: false,
+            upload,
+            history: Vec::new(),
+            rewound: BTreeMap::new(),
+            unreadable: BTreeSet::new(),
+        };
+        let is_backup_intact = present.is_some() && run.is_backup_intact(&root).await?;
+        run.mend_history(
+            returned.as_ref().unwrap_or(&root),
+            present.is_none() || returned.is_some(),
+        )
+        .await?;
+        let has_other_packs = present.is_none() || run.history != root.history;
+
+        root.spare.extend(run.rewind().await?);
+        if !is_backup_intact {
+            root.spare.append(&mut root.backup);
+            root.next_backup.clear();
+        }
+        root.history = run.history;
+        root.unreadable = run.unreadable.into_iter().collect();
+        let has_lost_index = present.is_none() || run.has_lost_catalog;
+        root.replaced = root
+            .replaced
+            .or(has_lost_index.then_some(self.root))
+            .filter(|_| !root.unreadable.is_empty());
+        root.expired_losses = run.expired_losses;
+        root.expired_losses
+            .retain(|loss| !bucket.is_lost(loss.pack) && !self.starts.is_deleted(loss.partition));
+        claim::read(&bucket, self.generation).await?;
+
+        let needs_renewal = !is_backup_intact || !run.rewound.is_empty();
+        let has_changed = present.as_ref() != Some(&root);
+        Ok(has_changed.then_some(Repaired {
+            root,
+            rewound: run.rewound,
+            needs_renewal,
+            has_other_packs,
+        }))
+    }
+
+    /// The newest readable root that names its open transactions, or else an empty one.
+    async fn earlier_root(&self, upload: &Upload, listing: &Listing) -> Result<Root, BucketError> {
+        for id in listing.newest_first(ObjectKind::Root).filter(|id| self.lineage.contains(*id)) {
+            if let Some(root) = Root::find(&upload.bucket, upload.folder, id).await? {
+                return Ok(if root.open.is_some() { root } else { Root::default() });
+            }
+        }
+        Ok(Root::default())
+    }
+
+    /// The root that an earlier repair has replaced, if it and all its catalogs are readable by now.
+    async fn returned_root(
+        Upload { bucket, folder, .. }: &Upload,
+        present: &Root,
+    ) -> Result<Option<Root>, BucketError> {
+        let Some(replaced) = present.replaced else { return Ok(None) };
+        let Some(root) = Root::find(bucket, *folder, replaced.id).await? else { return Ok(None) };
+        for stored in &root.history {
+            if confirmed(async || Catalog::load(bucket, *folder, stored).await).await?.is_err() {
+                return Ok(None);
+            }
+        }
+        Ok(root.open.is_some().then_some(root))
+    }
+
+    /// The offset up to which an earlier root is right about each partition. Its catalogs lack the
+    /// outcomes of the transactions that were open then.
+    fn trusted_ends(&self, earlier: &Root) -> BTreeMap<PartitionId, Offset> {
+        let open: BTreeMap<_, _> = earlier.open.iter().flatten().copied().collect();
+        let mut ends = BTreeMap::new();
+        for (partition, needed) in &self.partitions {
+            let end = open
+                .get(partition)
+                .map_or(needed.history_end, |first| needed.history_end.min(*first));
+            ends.insert(*partition, end.max(needed.log_start));
+        }
+        ends
+    }
+}
+
+impl Run<'_> {
+    /// `None` if the catalog is missing or damaged.
+    async fn find_catalog(&self, stored: &CatalogRef) -> Result<Option<Catalog>, BucketError> {
+        let Upload { bucket, folder, .. } = &*self.upload;
+        Ok(confirmed(async || Catalog::load(bucket, *folder, stored).await).await?.ok())
+    }
+
+    /// Reads a catalog that was readable a moment ago.
+    async fn catalog(&self, stored: &CatalogRef) -> Result<Catalog, BucketError> {
+        let catalog = self.find_catalog(stored).await?;
+        catalog.ok_or_else(|| BucketError::damaged(&stored.name(self.upload.folder)))
+    }
+
+    async fn parts(&self, stored: Option<&CatalogRef>) -> Result<Vec<Part>, BucketError> {
+        let Some(stored) = stored else { return Ok(Vec::new()) };
+        let Upload { bucket, folder, .. } = &*self.upload;
+        Ok(confirmed(async || Table::load(bucket, *folder, stored).await).await??.parts)
+    }
+
+    fn is_suspect(&self, pack: &PackRef) -> bool {
+        self.repair.suspects.contains(&pack.object.id.nonce)
+            || !self.listing.has(pack.object, ObjectKind::Pack)
+    }
+
+    async fn is_backup_intact(&mut self, root: &Root) -> Result<bool, BucketError> {
+        for stored in root.backup.iter().chain(&root.next_backup) {
+            let Some(catalog) = self.find_catalog(stored).await? else { return Ok(false) };
+            self.search.leave_out_listed(&catalog);
+
+            let Upload { bucket, folder, .. } = &*self.upload;
+            for (pack, extents) in catalog.packs().iter().zip(catalog.extents_by_pack()) {
+                let read = async || pack.read_all(bucket, *folder, &extents, drop).await;
+                if self.is_suspect(pack) && confirmed(read).await?.is_err() {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// `is_earlier`: the root is not the present one, so it lacks the end of the history.
+    async fn mend_history(&mut self, root: &Root, is_earlier: bool) -> Result<(), BucketError> {
+        let trusted_ends =
+            if is_earlier { self.repair.trusted_ends(root) } else { BTreeMap::new() };
+        let mut verdicts = Vec::new();
+        for stored in &root.history {
+            let Some(catalog) = self.find_catalog(stored).await? else {
+                self.has_lost_catalog = true;
+                verdicts.push(Verdict::Lost);
+                continue;
+            };
+            if catalog.parts().any(|part| is_beyond(&part, &trusted_ends)) {
+                break;
+            }
+            self.search.leave_out_listed(&catalog);
+            let has_suspects = catalog.packs().iter().any(|pack| self.is_suspect(pack));
+            verdicts.push(if has_suspects { Verdict::HasSuspects } else { Verdict::Intact });
+        }
+        if is_earlier {
+            verdicts.push(Verdict::Lost);
+        }
+
+        while let Some(verdict) = verdicts.pop() {
+            let stored = root.history.get(verdicts.len()).copied();
+            let mended = match (verdict, stored) {
+                (Verdict::Intact, Some(stored)) => vec![stored],
+                (Verdict::HasSuspects, Some(stored)) => self.mend_catalog(stored).await?,
+                _ => {
+                    while verdicts.pop_if(|verdict| *verdict == Verdict::Lost).is_some() {}
+                    let (earlier, replaced) = root.history.split_at(verdicts.len());
+                    self.rebuild_catalogs(earlier.last(), replaced, &trusted_ends).await?
+                }
+            };
+            self.history.splice(..0, mended);
+        }
+        Ok(())
+    }
+
+    async fn mend_catalog(&mut self, stored: CatalogRef) -> Result<Vec<CatalogRef>, BucketError> {
+        let catalog = self.catalog(&stored).await?;
+        let mut window = Window::default();
+        window.add(&catalog, |_, _| true);
+
+        let before = window.clone();
+        self.mend(&mut window, stored.object.id).await?;
+        if window.has_same_extents(&before) {
+            return Ok(vec![stored]);
+        }
+        let parts = window.parts_before(catalog.parts());
+        window.store(self.upload, parts, &self.repair.starts).await
+    }
+
+    /// Makes the catalogs between `previous` and the complete part of the history.
+    /// `replaced`: the catalogs that have followed `previous`.
+    async fn rebuild_catalogs(
+        &mut self,
+        previous: Option<&CatalogRef>,
+        replaced: &[CatalogRef],
+        trusted_ends: &BTreeMap<PartitionId, Offset>,
+    ) -> Result<Vec<CatalogRef>, BucketError> {
+        let mut parts = self.parts(previous).await?;
+        let mut window = Window::default();
+        let next = self.history.first().copied();
+        let mut following = None;
+        match &next {
+            Some(next) => following = Some(self.catalog(next).await?),
+            None => {
+                for stored in replaced {
+                    let Some(catalog) = self.find_catalog(stored).await? else { break };
+                    window
+                        .add(&catalog, |partition, end| Some(&end) <= trusted_ends.get(&partition));
+                }
+            }
+        }
+
+        let starts: BTreeMap<_, _> = parts.iter().map(|part| (part.partition, part.next)).collect();
+        for (partition, needed) in &self.repair.partitions {
+            let start = starts.get(partition).copied().unwrap_or_default();
+            let end = following
+                .as_ref()
+                .map_or(needed.history_end, |catalog| catalog.start_of(*partition));
+            window.add_unknown(*partition, start..end, self.placeholder, needed.latest);
+        }
+
+        let near = next.and(replaced.first()).map_or(self.repair.root.id, |lost| lost.object.id);
+        self.mend(&mut window, near).await?;
+        if let Some(following) = following {
+            let at_start = following.parts().map(|part| Part {
+                next: following.start_of(part.partition),
+                bytes_so_far: part.bytes_so_far - part.bytes,
+                ..part
+            });
+            parts = window.parts_before(at_start);
+        }
+        window.store(self.upload, parts, &self.repair.starts).await
+    }
+
+    /// Replaces the unreadable pieces as far as possible, and notes the others.
+    /// `near`: an object that was written soon after the window's packs.
+    async fn mend(&mut self, window: &mut Window, near: ObjectId) -> Result<(), BucketError> {
+        let partitions = &self.repair.partitions;
+        self.note_expired(window);
+        window.drop_dead(partitions);
+        for pack in window.packs() {
+            if self.is_suspect(&pack) {
+                window.check_pack(self.upload, pack).await?;
+            }
+        }
+        window.drop_dead(partitions);
+
+        let before = window.clone();
+        self.search.fill(self.upload, window, partitions, near).await?;
+        let index = self.upload.index(self.repair.root);
+        outcomes::decide(&index, window, partitions, &self.history, &before).await?;
+        window.drop_dead(partitions);
+        let bucket = &self.upload.bucket;
+        if bucket.lost_count() > NAMED_LOSSES_MAX {
+            window.move_unreadable(|pack| bucket.is_lost(pack.object), self.given_up);
+        }
+
+        for (partition, piece) in window.unreadable() {
+            let local_start = partitions[&partition].local_start;
+            if piece.extent.first < local_start {
+                self.unreadable.insert(piece.pack.object.id.nonce);
+            }
+            if piece.extent.next > local_start {
+                let first = piece.extent.first.max(local_start);
+                let end = self.rewound.entry(partition).or_insert(first);
+                *end = first.min(*end);
+            }
+        }
+        Ok(())
+    }
+
+    /// Consumers have never got these records, so their loss stays visible until it is accepted.
+    fn note_expired(&mut self, window: &Window) {
+        for (partition, Piece { pack, extent, .. }) in window.all() {
+            let Some(log_start) = self.repair.starts.0.get(&partition) else { continue };
+            let is_expired_loss =
+                extent.first < *log_start && self.known_losses.contains(&pack.object.id.nonce);
+            if is_expired_loss && self.expired_losses.len() < EXPIRED_LOSSES_MAX {
+                let next = extent.next.min(*log_start);
+                self.expired_losses.push(ExpiredLoss {
+                    pack: pack.object,
+                    partition,
+                    first: extent.first,
+                    next,
+                });
+            }
+        }
+    }
+
+    /// Ends each partition at its first unreadable record that the disks have. Returns the catalogs
+    /// that were replaced.
+    async fn rewind(&mut self) -> Result<Vec<CatalogRef>, BucketError> {
+        let mut replaced = Vec::new();
+        while self
+            .parts(self.history.last())
+            .await?
+            .iter()
+            .any(|part| is_beyond(part, &self.rewound))
+        {
+            replaced.extend(self.history.pop());
+        }
+        replaced.reverse();
+
+        for stored in &replaced {
+            let mut window = Window::default();
+            window.add(&self.catalog(stored).await?, |_, _| true);
+            window.cut_off(&self.rewound);
+
+            let parts = self.parts(self.history.last()).await?;
+            self.history.extend(window.store(self.upload, parts, &self.repair.starts).await?);
+        }
+        Ok(replaced)
+    }
+}
+
+fn is_beyond(part: &Part, ends: &BTreeMap<PartitionId, Offset>) -> bool {
+    ends.get(&part.partition).is_some_and(|end| part.next > *end)
+}

@@ -1,0 +1,232 @@
+//! Finds the outcomes of the transactional batches that a search has found. Their aborted ranges were
+//! lost with the catalog, so the markers decide.
+//!
+//! A batch whose marker may be lost is *withheld*: it counts as unreadable. To list it could show an
+//! aborted record, and to hide it could drop a committed one in silence.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use corelog_base::io::bucket::BucketError;
+use corelog_protocol::batch::{BatchHeader, TransactionOutcome};
+use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
+use corelog_protocol::message::AbortedRange;
+
+use super::Needed;
+use super::search::push_joined;
+use super::window::{Piece, PieceState, Window};
+use crate::damage::confirmed;
+use crate::{CatalogRef, Extent, Index, IntactEntry, ObjectId, intact_entries, try_join_all};
+
+/// Partitions that are read side by side. Each holds one extent in memory.
+const PARTITIONS_AT_ONCE: usize = 32;
+
+/// Follows the transactions of one partition, in the order of offsets.
+#[derive(Debug, Default)]
+pub struct Outcomes {
+    /// The batches that wait for each producer's next marker, with their packs.
+    open: BTreeMap<ProducerId, Vec<(Offset, ObjectId)>>,
+    /// The offset behind the last batch, and behind the last offsets that the cleaner has removed.
+    next: Offset,
+    gap_end: Offset,
+    aborted: Vec<AbortedRange>,
+    undecided: Vec<(ProducerId, Offset)>,
+}
+
+/// The work on one partition of a window.
+struct Walk<'a> {
+    index: &'a Index,
+    partition: PartitionId,
+    needed: &'a Needed,
+    outcomes: Outcomes,
+}
+
+/// Adds the aborted ranges of a window's undecided pieces, and withholds their batches without an
+/// outcome. `later`: the catalogs behind the window. `before`: the window before the search.
+pub async fn decide(
+    index: &Index,
+    window: &mut Window,
+    partitions: &BTreeMap<PartitionId, Needed>,
+    later: &[CatalogRef],
+    before: &Window,
+) -> Result<(), BucketError> {
+    let mut all: Vec<_> = window.pieces.iter_mut().collect();
+    for group in all.chunks_mut(PARTITIONS_AT_ONCE) {
+        let walks = group.iter_mut().map(|(partition, pieces)| {
+            let needed = &partitions[*partition];
+            let mut aborted = window.aborted.remove(*partition).unwrap_or_default();
+            aborted.extend(&needed.aborted);
+
+            let outcomes = Outcomes { aborted, ..Outcomes::default() };
+            Walk { index, partition: **partition, needed, outcomes }.run(
+                pieces,
+                later,
+                &before.pieces[*partition],
+            )
+        });
+        let aborted = try_join_all(walks).await?;
+        window.aborted.extend(aborted);
+    }
+    Ok(())
+}
+
+impl Walk<'_> {
+    async fn run(
+        mut self,
+        pieces: &mut Vec<Piece>,
+        later: &[CatalogRef],
+        before: &[Piece],
+    ) -> Result<(PartitionId, Vec<AbortedRange>), BucketError> {
+        for piece in pieces.iter() {
+            self.visit(piece).await?;
+        }
+        self.read_on(later).await?;
+
+        let withheld = self.outcomes.withheld();
+        for piece in std::mem::take(pieces) {
+            if withheld.range(piece.extent.first..piece.extent.next).next().is_none() {
+                pieces.push(piece);
+                continue;
+            }
+            for entry in intact_entries(&self.read(&piece).await??) {
+                let extent = Extent {
+                    position: piece.extent.position + entry.position,
+                    ..Extent::of(&entry)
+                };
+                if withheld.contains(&extent.first) {
+                    // The batch returns to its lost pack, since an operator accepts a loss by that name.
+                    let at = before.partition_point(|lost| lost.extent.next < extent.next);
+                    pieces.extend(before[at].unreadable_part(extent.first..extent.next));
+                } else {
+                    push_joined(pieces, Piece { extent, ..piece });
+                }
+            }
+        }
+        Ok((self.partition, self.outcomes.aborted))
+    }
+
+    /// Whether only a marker can tell the outcome of a batch that was seen.
+    fn awaits_marker(&self) -> bool {
+        !self.outcomes.open.is_empty() && self.outcomes.next < self.needed.aborted_from
+    }
+
+    async fn visit(&mut self, piece: &Piece) -> Result<(), BucketError> {
+        let is_undecided =
+            piece.state == PieceState::Undecided && piece.extent.first < self.needed.aborted_from;
+        if !is_undecided && !self.awaits_marker() {
+            return Ok(());
+        }
+
+        match self.read(piece).await? {
+            Ok(bytes) => {
+                for entry in intact_entries(&bytes) {
+                    self.outcomes.on_batch(&entry, piece.pack.object.id, is_undecided);
+                }
+            }
+            Err(error) if is_undecided => return Err(error),
+            Err(_) => self.outcomes.give_up(|_| true),
+        }
+        Ok(())
+    }
+
+    /// Reads behind the window until all open transactions have ended.
+    async fn read_on(&mut self, later: &[CatalogRef]) -> Result<(), BucketError> {
+        for catalog in later {
+            if !self.awaits_marker() {
+                break;
+            }
+            let table = self.index.table(catalog).await?;
+            let Some(part) = table.part(self.partition).filter(|part| part.bytes > 0) else {
+                continue;
+            };
+
+            let page = self.index.page(catalog, &table, part).await?;
+            self.outcomes.aborted.extend(&page.aborted);
+            for &extent in &page.extents {
+                let pack = table.packs[usize::from(extent.pack)];
+                self.visit(&Piece { pack, extent, state: PieceState::Readable }).await?;
+            }
+        }
+        if self.awaits_marker() {
+            self.outcomes.give_up(|_| true);
+        }
+        Ok(())
+    }
+
+    async fn read(&self, piece: &Piece) -> Result<Result<Bytes, BucketError>, BucketError> {
+        let Self { index, partition, .. } = self;
+        confirmed(async || {
+            piece.pack.read(index.bucket(), index.folder(), *partition, &piece.extent).await
+        })
+        .await
+    }
+}
+
+impl Outcomes {
+    /// `is_undecided`: the batch itself needs an outcome. Otherwise it counts only as a marker.
+    fn on_batch(&mut self, entry: &IntactEntry<'_>, pack: ObjectId, is_undecided: bool) {
+        let offset = entry.header.base_offset;
+        if offset > self.next {
+            // Compaction removes an abort marker after its batches. A pack from before may still have those.
+            self.give_up(|other| other != pack);
+            self.gap_end = offset;
+        }
+        self.next = entry.header.next_offset();
+
+        let body = entry.body();
+        let Some(batch) = BatchHeader::decode(body).ok().filter(|_| !entry.header.is_lost(body))
+        else {
+            return self.give_up(|_| true);
+        };
+        match TransactionOutcome::of_marker(body) {
+            Some(TransactionOutcome::Commit) => _ = self.open.remove(&batch.producer_id),
+            Some(TransactionOutcome::Abort) => self.on_abort(batch.producer_id, offset),
+            None if is_undecided && batch.flags.is_transactional() => {
+                self.open.entry(batch.producer_id).or_default().push((offset, pack));
+            }
+            None => {}
+        }
+    }
+
+    fn on_abort(&mut self, producer: ProducerId, last: Offset) {
+        for (first, _) in self.open.remove(&producer).unwrap_or_default() {
+            if first >= self.gap_end {
+                return self.aborted.push(AbortedRange { producer, first, last });
+            }
+            // Compaction may have removed the commit marker of an earlier transaction.
+            self.undecided.push((producer, first));
+        }
+    }
+
+    /// No later marker tells the outcome of the open batches in these packs.
+    fn give_up(&mut self, is_affected: impl Fn(ObjectId) -> bool) {
+        self.open.retain(|producer, batches| {
+            let affected = batches.extract_if(.., |(_, pack)| is_affected(*pack));
+            self.undecided.extend(affected.map(|(offset, _)| (*producer, offset)));
+            !batches.is_empty()
+        });
+    }
+
+    /// The base offsets of the batches without an outcome.
+    fn withheld(&self) -> BTreeSet<Offset> {
+        let is_aborted =
+            |producer, offset| self.aborted.iter().any(|range| range.contains(producer, offset));
+        let unknown =
+            self.undecided.iter().filter(|(producer, offset)| !is_aborted(*producer, *offset));
+        unknown.map(|(_, offset)| *offset).collect()
+    }
+
+    /// As [`Self::on_batch`], for a series of packs that lacks no abort marker.
+    pub fn on_batch_of_backup(&mut self, entry: &IntactEntry<'_>, pack: ObjectId) {
+        if entry.header.base_offset > self.next {
+            self.gap_end = entry.header.base_offset;
+            self.next = self.gap_end;
+        }
+        self.on_batch(entry, pack, true);
+    }
+
+    /// `None` if a batch has no outcome.
+    pub fn aborted(&self) -> Option<&[AbortedRange]> {
+        self.undecided.is_empty().then_some(&self.aborted)
+    }
+}

@@ -1,0 +1,114 @@
+//! The lane's side of a repair: it says which records the history must have, and takes the new root
+//! into its image. `corelog_history::Repair` does the work.
+//!
+//! Lost objects may have had records that the disks still have. The repair then moves the ends in
+//! the history back, and a renewal uploads all later batches, as after a change of a policy.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use corelog_base::io::bucket::BucketError;
+use corelog_base::io::time::Wall;
+use corelog_history::{LogStarts, Needed, Repair, Repaired, Times, Upload};
+use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+
+use super::scan::{Uploaded, publish};
+use super::view::LogView;
+use crate::format::tier::{Renewal, TierImage};
+use crate::step::RepairOrder;
+
+/// `None` if the lane has uploaded nothing.
+pub fn plan(
+    log: LogView<'_>,
+    lane: LaneId,
+    image: &TierImage,
+    order: &RepairOrder,
+    generation: u64,
+) -> Option<Repair> {
+    let now = Wall(log.tail.append_time);
+    let mut partitions = BTreeMap::new();
+
+    for partition in log.partitions.existing() {
+        let listed = image.partition(partition.id);
+        if listed.history_end <= partition.log_start {
+            continue;
+        }
+        // The lane drops an aborted range after its eviction or purge, but not before the upload of its marker.
+        let compacted_end = Offset(log.tail.upkeep.compacted_end(partition.id));
+        let needed = Needed {
+            log_start: partition.log_start,
+            local_start: listed.local_start,
+            history_end: listed.history_end,
+            compacted_end,
+            aborted: log
+                .tail
+                .transactions
+                .aborted_in(partition.id)
+                .map(|range| range.range())
+                .collect(),
+            aborted_from: listed.local_start.max(compacted_end).min(listed.end),
+            latest: listed.evicted_times.unwrap_or(Times { append_time: now, timestamp: now }),
+        };
+        partitions.insert(partition.id, needed);
+    }
+
+    Some(Repair {
+        lineage: image.lineage(lane),
+        root: image.root?,
+        generation,
+        uploaded_end: image.uploaded_end,
+        partitions,
+        starts: LogStarts(
+            log.partitions
+                .existing()
+                .map(|partition| (partition.id, partition.log_start))
+                .collect(),
+        ),
+        suspects: order.suspects.iter().copied().collect(),
+    })
+}
+
+/// Returns `None` if the root stays as it is. `open`: see [`LogView::open_transactions`].
+pub async fn run(
+    repair: Repair,
+    mut upload: Upload,
+    mut image: TierImage,
+    open: Vec<(PartitionId, Offset)>,
+) -> Result<Option<Uploaded>, BucketError> {
+    let generation = repair.generation;
+    let lane = repair.lineage.folder.lane;
+    let Some(Repaired { mut root, rewound, needs_renewal, has_other_packs }) =
+        repair.run(&mut upload).await?
+    else {
+        return Ok(None);
+    };
+
+    for (partition, end) in &rewound {
+        image
+            .partitions
+            .entry(*partition)
+            .and_modify(|listed| listed.history_end = listed.history_end.min(*end));
+    }
+    if needs_renewal {
+        image.backup.generation = generation - 1;
+        image.begin_renewal(Renewal { position: Lsn(0), generation, erased: image.backup.erased });
+    }
+    // An erasure in progress begins again. A bucket that was set back has the bytes of earlier ones too.
+    if has_other_packs {
+        let erased = image.backup.erased.saturating_sub(1);
+        root.owes_erasure |= image.backup.erased > 0;
+        image.backup.erased = erased;
+        image.renewal.iter_mut().for_each(|renewal| renewal.erased = erased);
+    }
+
+    root.open = Some(open);
+    publish(&mut upload, &mut image, &root).await?;
+    tracing::warn!(
+        lane = lane.0,
+        partitions_uploaded_again = rewound.len(),
+        renews_backup = needs_renewal,
+        unreadable_packs = root.unreadable.len(),
+        "rebuilt the lane's index in the bucket"
+    );
+    Ok(Some(Uploaded { image: Arc::new(image), point: None }))
+}

@@ -1,0 +1,153 @@
+//! Turns alarms and the reports of inspections into the bucket's condition, with words for the operator.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_controller::State;
+use corelog_controller::bucket::{BucketCondition, DefectStage, Defects};
+use corelog_history::inspection::Report;
+use corelog_protocol::ids::LaneId;
+
+use super::{Run, recorded_text};
+
+/// An object counts as lost only if two looks miss it that are so far apart.
+pub const CONFIRMATION_TIME: Nanos = Nanos::from_secs(10);
+/// Ranges of offsets, and objects, that a finding names. The broker's log has all of them.
+const NAMED_RANGES_MAX: usize = 64;
+const NAMED_OBJECTS_MAX: usize = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    /// The packs that no repair has made up for, and the time since which that is known.
+    unconfirmed: Option<(BTreeSet<u64>, Monotonic)>,
+}
+
+impl Findings {
+    pub fn condition(&mut self, run: &Run<'_, '_>, report: &Report) -> BucketCondition {
+        let earlier = self.unconfirmed.take();
+        if report.defects.is_empty() && !report.lacks_newest_point {
+            return of_earlier_points(run, report);
+        }
+
+        let objects: BTreeSet<u64> =
+            report.defects.iter().map(|defect| defect.object.nonce).collect();
+        if !run.may_repair() {
+            return before_upgrade(report, objects);
+        }
+
+        let mut is_lost = !objects.is_empty() && report.defects.iter().all(|defect| defect.is_lost);
+        if is_lost {
+            let since = earlier
+                .filter(|(known, _)| known.is_superset(&objects))
+                .map_or(run.now(), |(_, since)| since);
+            self.unconfirmed = Some((objects.clone(), since));
+            is_lost = run.now() >= since + CONFIRMATION_TIME;
+        }
+
+        let lanes: BTreeSet<LaneId> = report.defects.iter().map(|defect| defect.lane).collect();
+        let mut defects = needing_repair(run, &describe_objects(report));
+        defects.objects = objects.into_iter().collect();
+        defects.lanes = lanes.into_iter().collect();
+        if is_lost {
+            defects.stage = DefectStage::Lost;
+            defects.finding = describe_loss(run.state, report).into();
+            if run.defects().is_none_or(|known| known.finding != defects.finding) {
+                log_loss(run.state, report);
+            }
+        }
+        BucketCondition::Defective(defects)
+    }
+}
+
+/// The recorded defects, with a further reason for a round of repairs. A known loss stays visible.
+pub fn needing_repair(run: &Run<'_, '_>, reason: &str) -> Defects {
+    let mut defects = match &run.record.inspections.condition {
+        BucketCondition::Defective(known) => Defects { round: 0, ..known.clone() },
+        _ => Defects::default(),
+    };
+    if defects.has_loss() {
+        defects.stage = DefectStage::Rechecking;
+    } else {
+        defects.stage = DefectStage::Repairing;
+        defects.finding = recorded_text(reason);
+    }
+    defects
+}
+
+fn of_earlier_points(run: &Run<'_, '_>, report: &Report) -> BucketCondition {
+    let Some(point) = report.incomplete_point.filter(|_| run.may_repair()) else {
+        return BucketCondition::Intact;
+    };
+    let finding = format!(
+        "restore point {point} lacks objects, and earlier ones may too. Readers and later points do not need them"
+    );
+    BucketCondition::Defective(Defects {
+        stage: DefectStage::InEarlierPoints,
+        finding: finding.into(),
+        objects: report.earlier_defects.clone(),
+        ..Defects::default()
+    })
+}
+
+fn before_upgrade(report: &Report, objects: BTreeSet<u64>) -> BucketCondition {
+    // An empty list would mean a missing claim.
+    let objects = objects.into_iter().chain(report.lacks_newest_point.then_some(0)).collect();
+    BucketCondition::Damaged { finding: recorded_text(&describe_objects(report)), objects }
+}
+
+fn describe_objects(report: &Report) -> String {
+    let named = report.defects.iter().take(NAMED_OBJECTS_MAX);
+    let mut parts: Vec<_> = named.map(|defect| defect.error.to_string()).collect();
+    parts.dedup();
+    if report.defects.len() > NAMED_OBJECTS_MAX {
+        parts.push(format!("and {} more", report.defects.len() - NAMED_OBJECTS_MAX));
+    }
+    if report.lacks_newest_point {
+        parts.push("the newest restore point is missing or damaged".into());
+    }
+    parts.join(", ")
+}
+
+/// Each lost range in words, with its length.
+fn lost_ranges(state: &State, report: &Report) -> impl Iterator<Item = (String, u64)> {
+    report.offsets.iter().filter_map(|(partition, offsets)| {
+        let topic = state.topic_of(partition)?;
+        let number = topic.index_of(partition)?;
+        let last = offsets.end.0 - 1;
+        let text = format!(
+            "offsets {} to {last} of topic {} partition {number}",
+            offsets.start, topic.name
+        );
+        Some((text, offsets.end.0 - offsets.start.0))
+    })
+}
+
+fn describe_loss(state: &State, report: &Report) -> String {
+    let ranges: Vec<_> = lost_ranges(state, report).collect();
+    let count = ranges.iter().map(|(_, count)| *count).fold(0, u64::saturating_add);
+    let named: Vec<_> =
+        ranges.iter().take(NAMED_RANGES_MAX).map(|(text, _)| text.as_str()).collect();
+
+    // Markers of transactions take offsets too.
+    let mut text =
+        format!("up to {count} records are unreadable, and on no disk: {}", named.join(", "));
+    if ranges.len() > named.len() {
+        _ = write!(
+            text,
+            ", and {} more ranges in the controller's log",
+            ranges.len() - named.len()
+        );
+    }
+    _ = write!(text, "; {}", recorded_text(&describe_objects(report)));
+    text
+}
+
+fn log_loss(state: &State, report: &Report) {
+    for (range, _) in lost_ranges(state, report) {
+        tracing::error!("the bucket has lost {range}");
+    }
+    for defect in &report.defects {
+        tracing::error!("no other copy was found: {}", defect.error);
+    }
+}

@@ -1,0 +1,77 @@
+//! Asks the lanes' leaders for their present roots, which the metadata does not have. The answers
+//! also bring their alarms, and the progress of their repairs.
+
+use std::collections::BTreeMap;
+
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_history::cut::{Alarm, CutAddress, CutMessage, RootReport};
+use corelog_history::{LaneFolder, ObjectRef};
+use corelog_protocol::ids::LaneId;
+
+use super::Run;
+
+/// Interval of the questions, and the same while some work waits for an answer.
+const INTERVAL: Nanos = Nanos::from_secs(2);
+const HURRIED_INTERVAL: Nanos = Nanos::from_millis(200);
+
+#[derive(Debug, Default)]
+pub(super) struct Roots {
+    /// The time of the last question. It is also the attempt in its address.
+    asked_at: Monotonic,
+    /// Each lane's last answer, with the time of its question.
+    reports: BTreeMap<LaneId, (Monotonic, RootReport)>,
+}
+
+impl Roots {
+    pub fn ask(&mut self, run: &mut Run<'_, '_>, is_awaited: bool) {
+        let interval = if is_awaited { HURRIED_INTERVAL } else { INTERVAL };
+        if !run.may_repair() || run.now() < self.asked_at + interval {
+            return;
+        }
+
+        self.asked_at = run.now();
+        for lane in run.state.lanes() {
+            let address = CutAddress {
+                controller: run.cx.config.broker,
+                attempt: self.asked_at.0,
+                generation: run.record.generation,
+                lane: lane.id,
+            };
+            run.orders.messages.push((address, CutMessage::AskRoot));
+        }
+    }
+
+    pub fn on_answer(&mut self, address: &CutAddress, report: RootReport) {
+        let asked_at = Monotonic(address.attempt);
+        let known_at = self.reports.get(&address.lane).map_or(Monotonic(0), |(at, _)| *at);
+        if (known_at..=self.asked_at).contains(&asked_at) {
+            self.reports.insert(address.lane, (asked_at, report));
+        }
+    }
+
+    /// A lane that has answered no question from this time on.
+    pub fn silent_lane(&self, run: &Run<'_, '_>, since: Monotonic) -> Option<LaneId> {
+        let mut lanes = run.state.lanes().iter().map(|lane| lane.id);
+        lanes.find(|lane| {
+            run.may_repair() && self.reports.get(lane).is_none_or(|(at, _)| *at < since)
+        })
+    }
+
+    /// The roots in the answers to the questions from this time on.
+    pub fn since(&self, since: Monotonic) -> BTreeMap<LaneFolder, ObjectRef> {
+        let fresh = self.reports.values().filter(|(at, _)| *at >= since);
+        fresh.filter_map(|(_, report)| report.root).collect()
+    }
+
+    pub fn has_repaired(&self, lane: LaneId, round: u64) -> bool {
+        self.reports.get(&lane).is_some_and(|(_, report)| report.repaired == round)
+    }
+
+    /// A lane repeats its alarm in each answer.
+    pub fn take_alarms(&mut self) -> Vec<(LaneId, Alarm)> {
+        self.reports
+            .iter_mut()
+            .filter_map(|(lane, (_, report))| Some((*lane, report.alarm.take()?)))
+            .collect()
+    }
+}

@@ -1,0 +1,409 @@
+//! Deletes, truncates and corrupts each object of a small bucket in turn, and sets the bucket back to
+//! each earlier moment. An operator then does what health advises, with the disks and without them.
+//!
+//! The expectations come from the bytes in the packs, and trust no index.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
+
+use corelog_base::io::bucket::BucketOrder;
+use corelog_base::io::random::Random;
+use corelog_base::io::time::{Nanos, Wall};
+use corelog_history::entries;
+use corelog_history::point::{self, PointId};
+use corelog_protocol::batch::BatchFlags;
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    BucketOperate, DeleteRecords, OffsetSearch, OffsetsQuery, TopicCreate, TopicSettings,
+};
+use corelog_restore::{Mode, Request};
+use corelog_sim::bucket::SimBucket;
+use corelog_sim::cluster::Backup;
+use corelog_sim::restore::{request, restore};
+use corelog_sim::scene::topic_create;
+
+use super::scene::{MOMENT, Scene, attachment};
+
+/// The committed values of each partition.
+type Values = BTreeMap<PartitionId, Vec<String>>;
+
+#[derive(Clone, Debug)]
+enum Fault {
+    /// To the moment with this index.
+    SetBack(usize),
+    Delete(Box<str>),
+    Truncate(Box<str>),
+    Corrupt(Box<str>),
+}
+
+/// The cluster before its faults.
+struct Original {
+    disks: [Backup; 3],
+    bucket: SimBucket,
+    /// The bucket before each write and deletion.
+    moments: Vec<SimBucket>,
+    now: Wall,
+    values: Values,
+    at_points: BTreeMap<PointId, Values>,
+    local_starts: BTreeMap<PartitionId, Offset>,
+    /// Each batch that was ever uploaded.
+    batches: BTreeMap<(PartitionId, Offset), (EntryHeader, Vec<u8>)>,
+}
+
+fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
+}
+
+fn read(scene: &mut Scene, partitions: impl IntoIterator<Item = PartitionId>) -> Values {
+    let mut values = Values::new();
+    for partition in partitions {
+        let start = scene.query(OffsetsQuery::bounds(partition)).log_start.0;
+        values.insert(partition, scene.read_from(scene.leader(partition), partition, start).values);
+    }
+    values
+}
+
+impl Original {
+    fn new() -> Self {
+        let mut scene = Scene::new();
+        let [plain, transactional, _] = scene.partitions;
+        let mut create =
+            |name, settings| scene.create(&TopicCreate { settings, ..topic_create(name, 3) });
+        let table = create("table", TopicSettings::compacted(3))[1];
+        let jobs = create("jobs", TopicSettings::queue(3))[0];
+        let neighbor = create("neighbor", TopicSettings::unlimited(3))[1];
+        let partitions = [plain, transactional, table, jobs, neighbor];
+        scene.create_queue(jobs);
+
+        let moments = Rc::new(RefCell::new(Vec::new()));
+        let (seen, bucket) = (Rc::clone(&moments), scene.bucket());
+        scene.set_bucket_fault(move |order| {
+            let is_read = matches!(order, BucketOrder::Get { .. } | BucketOrder::List { .. });
+            if !is_read && !order.name().starts_with("probes/") {
+                seen.borrow_mut().push(bucket.snapshot());
+            }
+            None
+        });
+        scene.attach(&attachment()).unwrap();
+        let mut at_points =
+            BTreeMap::from([(PointId { generation: 1, number: 1 }, read(&mut scene, partitions))]);
+
+        let mut producer = scene.init("shop", 600_000);
+        for round in 0..4 {
+            for partition in partitions {
+                for number in 0..2 {
+                    scene.produce(partition, &format!("key {partition} {round} {number}=value"));
+                }
+            }
+            // Each transaction has its marker in the next pack. A restore of this point aborts it.
+            scene.pass(MOMENT);
+            let values = read(&mut scene, partitions);
+            for partition in [transactional, table] {
+                scene.write(
+                    &mut producer,
+                    partition,
+                    &format!("transaction {partition} {round}=value"),
+                );
+            }
+            at_points.insert(scene.checkpoint(), values);
+            scene.try_end(&mut producer, round % 2 == 1).unwrap();
+
+            match round {
+                0 => {
+                    scene.delete_key(table, "deleted key");
+                    scene
+                        .call(
+                            plain,
+                            &DeleteRecords { partition: plain, before: Offset(1), timeout_ms: 0 },
+                        )
+                        .unwrap();
+                }
+                1 => _ = scene.verify(),
+                2 => {
+                    scene.evict_all();
+                    scene.administer(&BucketOperate {
+                        local_retention_ms: Some(3_600_000),
+                        ..attachment()
+                    });
+                }
+                _ => scene.produce(plain, "not uploaded"),
+            }
+        }
+        scene.pass(MOMENT);
+        Self::of(scene, &partitions, moments.take(), at_points)
+    }
+
+    fn of(
+        mut scene: Scene,
+        partitions: &[PartitionId],
+        moments: Vec<SimBucket>,
+        at_points: BTreeMap<PointId, Values>,
+    ) -> Self {
+        let mut batches = BTreeMap::new();
+        for pack in moments.iter().flat_map(packs) {
+            for (header, entry) in entries(&pack) {
+                batches.insert((header.partition, header.base_offset), (header, entry.to_vec()));
+            }
+        }
+        let mut local_starts = BTreeMap::new();
+        for &partition in partitions {
+            let query = OffsetsQuery {
+                search: Some(OffsetSearch::LocalStart),
+                ..OffsetsQuery::bounds(partition)
+            };
+            local_starts.insert(partition, scene.query(query).offset_at.unwrap());
+        }
+        assert_eq!(local_starts.values().filter(|start| start.0 > 1).count(), 3);
+
+        Self {
+            values: read(&mut scene, partitions.iter().copied()),
+            disks: [0, 1, 2].map(|broker| scene.cluster.back_up(broker)),
+            bucket: scene.bucket(),
+            now: scene.wall(),
+            moments,
+            at_points,
+            local_starts,
+            batches,
+        }
+    }
+
+    /// Setting back comes first, since it would undo another fault.
+    fn faults(&self) -> Vec<Fault> {
+        let mut faults: Vec<_> = (0..self.moments.len()).map(Fault::SetBack).collect();
+        for name in self.bucket.names("") {
+            faults.extend(
+                [Fault::Delete, Fault::Truncate, Fault::Corrupt].map(|fault| fault(name.clone())),
+            );
+        }
+        faults
+    }
+
+    fn damaged(&self, faults: &[Fault]) -> SimBucket {
+        let bucket = self.bucket.snapshot();
+        for fault in faults {
+            match fault {
+                Fault::SetBack(moment) => bucket.set_back(&self.moments[*moment]),
+                Fault::Delete(name) => bucket.tamper(name, None),
+                Fault::Truncate(name) => bucket
+                    .tamper(name, bucket.content(name).map(|bytes| bytes.slice(..bytes.len() / 2))),
+                Fault::Corrupt(name) => {
+                    let Some(mut bytes) = bucket.content(name).map(Vec::from) else { continue };
+                    let at = bytes.len() / 3;
+                    bytes[at] ^= 1;
+                    bucket.tamper(name, Some(bytes.into()));
+                }
+            }
+        }
+        bucket
+    }
+
+    /// Whether a pack has this batch, and all that tells the outcome of its transaction.
+    fn is_intact_in(&self, bucket: &SimBucket, batch: &EntryHeader) -> bool {
+        let packs = packs(bucket);
+        let later = self
+            .batches
+            .range((batch.partition, batch.base_offset)..(batch.partition, Offset(u64::MAX)));
+        for (_, (header, entry)) in later {
+            if !packs.iter().any(|pack| contains(pack, entry)) {
+                return false;
+            }
+            let flags = BatchFlags::of(&entry[ENTRY_HEADER_BYTES..]);
+            if flags.is_control() || header == batch && !flags.is_transactional() {
+                break;
+            }
+        }
+        true
+    }
+
+    /// Returns the batches of the missing values. No other value may appear, and none may be in an intact pack.
+    fn missing(&self, faults: &[Fault], expected: &Values, found: &Values) -> Vec<EntryHeader> {
+        let mut missing = Vec::new();
+        for (partition, values) in expected {
+            let (kept, lost): (Vec<_>, Vec<_>) =
+                values.iter().cloned().partition(|value| found[partition].contains(value));
+            assert_eq!(found[partition], kept);
+
+            for value in lost {
+                let (header, _) = self
+                    .batches
+                    .values()
+                    .find(|(_, entry)| contains(entry, value.as_bytes()))
+                    .expect(&value);
+                assert!(
+                    !self.is_intact_in(&self.damaged(faults), header),
+                    "an intact pack has {value}"
+                );
+                missing.push(*header);
+            }
+        }
+        missing
+    }
+
+    /// Returns the number of lost records.
+    fn check_with_disks(&self, faults: &[Fault]) -> usize {
+        let mut scene = Scene::new();
+        scene.bucket().set_back(&self.damaged(faults));
+        (0..3).for_each(|broker| scene.cluster.kill(broker));
+        for (broker, disk) in self.disks.iter().enumerate() {
+            scene.cluster.world(broker).now.wall = self.now;
+            scene.cluster.restart_with(broker, disk);
+        }
+        scene.pass(Nanos::from_secs(3));
+
+        let finding = follow_advice(&mut scene);
+        let found = self.read_and_go_on(&mut scene);
+        let missing = self.missing(faults, &self.values, &found);
+        for batch in &missing {
+            assert!(
+                batch.base_offset < self.local_starts[&batch.partition],
+                "the disks had {batch:?}"
+            );
+            assert!(is_named(&scene, &finding, batch), "{batch:?} is not in: {finding}");
+        }
+        let has_all_packs = self
+            .bucket
+            .names(".pack")
+            .iter()
+            .all(|name| self.damaged(faults).content(name) == self.bucket.content(name));
+        assert!(!has_all_packs || finding.is_empty(), "a false loss: {finding}");
+        missing.len()
+    }
+
+    fn check_without_disks(&self, faults: &[Fault]) -> usize {
+        let bucket = self.damaged(faults);
+        let whole_point = self.newest_whole_point(&bucket);
+        let request = Request { mode: Mode::TakeOver, accepts_loss: true, ..request(self.now) };
+        let (cluster, restored) = match restore(&bucket, &request, |config| {
+            config.log.segment_bytes = 256 << 10;
+            config.frame_bytes_max = 64 << 10;
+        }) {
+            Ok(restored) => restored,
+            Err(_) if whole_point.is_none() => return 0,
+            Err(error) => panic!("{error}"),
+        };
+        assert!(Some(restored.point) >= whole_point);
+        let mut scene = Scene { cluster, partitions: Default::default() };
+        scene.pass(Nanos::from_secs(2));
+
+        let finding = follow_advice(&mut scene);
+        let found = self.read_and_go_on(&mut scene);
+        let missing = self.missing(faults, &self.at_points[&restored.point], &found);
+        for batch in &missing {
+            let mut lost = restored.defects.iter().flat_map(|defect| &defect.offsets);
+            let is_in_defect = lost.any(|(partition, offsets)| {
+                *partition == batch.partition && offsets.contains(&batch.base_offset)
+            });
+            assert!(is_in_defect || is_named(&scene, &finding, batch), "{batch:?} is not named");
+        }
+        missing.len()
+    }
+
+    /// The newest point that is readable, and whose lanes have their states and roots.
+    fn newest_whole_point(&self, bucket: &SimBucket) -> Option<PointId> {
+        self.at_points.keys().copied().rfind(|id| {
+            let Ok(point) = bucket.run(self.now, async |link| point::read(&link, *id).await) else {
+                return false;
+            };
+            point.lanes.iter().flat_map(|lane| [lane.root, lane.state]).all(|object| {
+                let name = bucket.names(&format!("{:016x}", object.id.nonce)).pop();
+                name.is_some_and(|name| {
+                    self.moments.iter().any(|moment| moment.content(&name) == bucket.content(&name))
+                })
+            })
+        })
+    }
+
+    /// Uploads, points, eviction and sweeps must go on, and must change no answer.
+    fn read_and_go_on(&self, scene: &mut Scene) -> Values {
+        let partitions = || self.values.keys().copied();
+        let found = read(scene, partitions());
+
+        scene.administer(&attachment());
+        scene.checkpoint();
+        assert!(scene.verify().may_evict());
+        assert_eq!(read(scene, partitions()), found);
+        assert_eq!(read(&mut scene.drill(), partitions()), found);
+        found
+    }
+
+    fn check(&self, cases: impl Iterator<Item = Vec<Fault>>) {
+        let mut failed = Vec::new();
+        let mut run_count = 0;
+        let mut lossy_count = 0;
+        for faults in cases {
+            for (name, check) in [
+                ("with", Self::check_with_disks as fn(_, _) -> _),
+                ("without", Self::check_without_disks),
+            ] {
+                run_count += 1;
+                match catch_unwind(AssertUnwindSafe(|| check(self, &faults[..]))) {
+                    Ok(lost_count) => lossy_count += usize::from(lost_count > 0),
+                    Err(_) => failed.push(format!("{faults:?}, {name} the disks")),
+                }
+            }
+        }
+        println!("{run_count} runs, {lossy_count} of them with a named loss");
+        assert!(failed.is_empty(), "{failed:#?}");
+    }
+}
+
+fn packs(bucket: &SimBucket) -> Vec<Vec<u8>> {
+    bucket.names(".pack").iter().filter_map(|name| bucket.content(name)).map(Vec::from).collect()
+}
+
+/// Returns the finding whose loss was accepted, or an empty text.
+fn follow_advice(scene: &mut Scene) -> String {
+    if scene.verify().is_emptied() {
+        scene
+            .attach(&BucketOperate { takes_over: true, local_retention_ms: None, ..attachment() })
+            .unwrap();
+        scene.verify();
+    }
+    let Some(defects) = scene.record().inspections.condition.defects().cloned() else {
+        return String::new();
+    };
+    scene.accept_loss();
+    defects.finding.into()
+}
+
+fn is_named(scene: &Scene, finding: &str, batch: &EntryHeader) -> bool {
+    let topic = scene.cluster.shard(0).view().state().topic_of(batch.partition).unwrap();
+    let place =
+        format!(" of topic {} partition {}", topic.name, topic.index_of(batch.partition).unwrap());
+    let mut ranges = finding
+        .split("offsets ")
+        .filter_map(|clause| clause.split_once(&place)?.0.split_once(" to "));
+    ranges.any(|(first, last)| {
+        (first.parse().unwrap()..=last.parse().unwrap()).contains(&batch.base_offset.0)
+    })
+}
+
+#[test]
+fn sample_of_the_faults_costs_no_record_that_still_exists() {
+    let original = Original::new();
+    original.check(original.faults().into_iter().step_by(17).map(|fault| vec![fault]));
+}
+
+#[test]
+#[ignore = "takes long: .ci/long bucket"]
+fn no_single_fault_costs_a_record_that_still_exists() {
+    let original = Original::new();
+    original.check(original.faults().into_iter().map(|fault| vec![fault]));
+}
+
+#[test]
+#[ignore = "takes long: .ci/long bucket"]
+fn no_pair_of_faults_costs_a_record_that_still_exists() {
+    let original = Original::new();
+    let faults = original.faults();
+    let mut random = Random::new(1);
+    original.check((0..200).map(|_| {
+        let first = random.below(faults.len() as u64) as usize;
+        let of_objects = &faults[original.moments.len()..];
+        let second = random.below(of_objects.len() as u64) as usize;
+        vec![faults[first].clone(), of_objects[second].clone()]
+    }));
+}

@@ -1,0 +1,448 @@
+//! The bucket loses objects for good, or seems to. No record that still exists is given up.
+
+use corelog_base::io::bucket::{BucketDone, BucketError, BucketErrorKind, BucketOrder};
+use corelog_base::io::time::Nanos;
+use corelog_controller::bucket::{BucketRecord, Defects};
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{
+    BucketAction, BucketOperate, DeleteRecords, Operate, Operation, TopicDelete,
+};
+use corelog_restore::PointChoice;
+use corelog_sim::bucket::unavailable;
+use corelog_sim::scene::topic_create;
+
+use super::compaction::compacted;
+use super::reading::evicted;
+use super::scene::{EVICTION, FAILOVER, HOUR_MS, Scene, attachment};
+use crate::shard::transactions::reader::fetch_committed;
+
+fn take_over() -> BucketOperate {
+    BucketOperate { takes_over: true, ..attachment() }
+}
+
+fn has_loss(record: &BucketRecord) -> bool {
+    record.is_emptied() || record.inspections.condition.defects().is_some_and(Defects::has_loss)
+}
+
+impl Scene {
+    /// Writes a record, and ends its pack.
+    fn upload(&mut self, partition: PartitionId, text: &str) {
+        self.produce(partition, text);
+        self.checkpoint();
+    }
+
+    /// Evicts all uploaded records. A restart completes their segments.
+    pub fn evict_all(&mut self) {
+        self.restart_all();
+        self.pass(FAILOVER);
+    }
+
+    fn corrupt_in_bucket(&self, text: &str) {
+        let name = self.objects_with(text).remove(0);
+        let mut content = self.bucket().content(&name).unwrap().to_vec();
+        let at = content.windows(text.len()).position(|bytes| bytes == text.as_bytes()).unwrap();
+        content[at] ^= 1;
+        self.bucket().tamper(&name, Some(content.into()));
+    }
+
+    /// Sweeps. Readers, and a restore, must then get these values, and meet so many losses.
+    #[track_caller]
+    fn assert_kept(&mut self, partition: PartitionId, values: &[&str], loss_count: usize) {
+        self.checkpoint();
+        assert!(self.verify().may_evict(), "{:?}", self.record());
+        for scene in [&mut self.drill(), self] {
+            let reading = scene.read_at(scene.leader(partition), partition);
+            assert_eq!(reading.values, values);
+            assert_eq!(reading.corrupt_count, loss_count);
+        }
+    }
+}
+
+#[test]
+fn store_that_forgets_its_last_writes_is_repaired_before_their_records_are_evicted() {
+    let (mut scene, partition) = evicted();
+    scene.configure("local.retention.ms", "3600000");
+    scene.checkpoint();
+    let replica = scene.bucket().snapshot();
+    scene.produce(partition, "forgotten");
+    scene.evict(partition);
+    assert_ne!(scene.objects_with("forgotten"), []);
+
+    scene.bucket().set_back(&replica);
+    scene.configure("local.retention.ms", "0");
+    scene.pass(EVICTION);
+    assert!(!scene.is_on_a_disk("forgotten"));
+    scene.assert_kept(partition, &["the first record", "forgotten"], 0);
+}
+
+#[test]
+fn verification_finds_a_lost_pack_that_no_point_has_yet() {
+    let (mut scene, _) = evicted();
+    scene.lose(&scene.objects_with("the first record"));
+    assert!(scene.loss().contains("offsets 0 to"));
+}
+
+#[test]
+fn waiting_reader_is_enough_to_get_a_loss_named() {
+    let (mut scene, partition) = evicted();
+    scene.lose(&scene.objects_with("the first record"));
+    for _ in 0..3 {
+        scene.call(partition, &fetch_committed(partition, 0, 0)).unwrap();
+        scene.pass(FAILOVER);
+    }
+    scene.until_record(has_loss);
+}
+
+#[test]
+fn lost_or_damaged_claim_is_written_again() {
+    for content in [None, Some("rotten".into())] {
+        let (mut scene, partition) = evicted();
+        scene.bucket().tamper("claims/00000001", content);
+        scene.assert_kept(partition, &["the first record"], 0);
+        assert_eq!(scene.record().generation, 1);
+    }
+}
+
+#[test]
+fn former_owner_does_not_get_the_bucket_back_when_claims_are_lost() {
+    for lost in ["claims/", "claims/00000002"] {
+        let mut scene = Scene::with_bucket();
+        scene.operate(BucketAction::Hold);
+        scene.checkpoint();
+        let mut successor = scene.successor(PointChoice::Newest);
+        successor.checkpoint();
+        scene.lose_all(lost);
+
+        let claims = scene.bucket().names("claims/");
+        scene.operate(BucketAction::Checkpoint);
+        assert!(!scene.record().is_in_use());
+        assert_eq!(scene.bucket().names("claims/"), claims);
+        assert!(scene.attach(&attachment()).unwrap_err().contains("--take-over"));
+        assert_eq!(successor.checkpoint().generation, 2);
+    }
+}
+
+#[test]
+fn objects_that_are_back_when_their_loss_is_accepted_are_kept() {
+    for lost in [".pack", "lanes/"] {
+        let (mut scene, partition) = evicted();
+        let versions = scene.bucket().snapshot();
+        scene.lose_all(lost);
+        scene.loss();
+
+        scene.bucket().put_back(&versions);
+        scene.accept_loss();
+        scene.assert_kept(partition, &["the first record"], 0);
+    }
+}
+
+#[test]
+fn loss_is_accepted_with_a_broker_down_and_further_damage_is_a_new_loss() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    scene.produce(partition, "the first record");
+    scene.produce(partition, "the second record");
+    scene.upload(partition, "the third record");
+    scene.evict_all();
+    scene.fail_over(1);
+
+    scene.corrupt_in_bucket("the second record");
+    assert!(scene.loss().contains("offsets 1 to 1 "));
+    scene.accept_loss();
+    scene.assert_kept(partition, &["the first record", "the third record"], 1);
+
+    scene.lose(&scene.objects_with("the third record"));
+    assert!(scene.loss().contains("offsets 2 to 2 "));
+    scene.accept_loss();
+    scene.assert_kept(partition, &["the first record"], 1);
+}
+
+#[test]
+fn reader_is_told_the_end_of_a_loss_that_spans_several_packs() {
+    let (mut scene, partition) = evicted();
+    scene.produce(partition, "on the disks");
+    scene.lose_all(".pack");
+    scene.loss();
+    scene.accept_loss();
+    scene.assert_kept(partition, &["on the disks"], 1);
+}
+
+#[test]
+fn passing_wrong_answers_of_the_store_are_no_loss() {
+    let answers: [fn(&BucketOrder) -> _; 3] = [
+        |order| {
+            matches!(order, BucketOrder::List { .. }).then(|| Ok(BucketDone::Listed(Vec::new())))
+        },
+        |order| {
+            let is_hit =
+                matches!(order, BucketOrder::Get { name, .. } if name.contains("/0000000000"));
+            is_hit.then(|| Err(BucketError::new(BucketErrorKind::Missing, order.name(), "")))
+        },
+        |order| match order {
+            BucketOrder::Get { .. } => Some(Ok(BucketDone::Read("<h1>Maintenance</h1>".into()))),
+            BucketOrder::List { .. } => Some(Ok(BucketDone::Listed(Vec::new()))),
+            _ => Some(Ok(BucketDone::Done)),
+        },
+    ];
+    for answer in answers {
+        let (mut scene, partition) = evicted();
+        scene.set_bucket_fault(answer);
+        scene.operate(BucketAction::Verify);
+        for second in 0..30 {
+            if second == 8 {
+                scene.set_bucket_down(false);
+            }
+            scene.pass(Nanos::from_secs(1));
+            assert!(!has_loss(&scene.record()));
+        }
+        scene.assert_kept(partition, &["the first record"], 0);
+    }
+}
+
+#[test]
+fn repair_outlasts_the_loss_of_its_leader_and_of_the_controller() {
+    let (mut scene, partition) = evicted();
+    scene.lose_all(".catalog");
+    let objects = scene.bucket().names("");
+    scene.set_bucket_fault(|order| {
+        matches!(order, BucketOrder::Put { name, .. } if name.ends_with(".root"))
+            .then(|| unavailable(order))
+    });
+    scene.operate(BucketAction::Verify);
+
+    for broker in 0..3 {
+        scene.fail_over(broker);
+        scene.restart(broker);
+        assert!(!scene.record().may_evict());
+    }
+    assert!(objects.iter().all(|name| scene.bucket().content(name).is_some()));
+    scene.set_bucket_down(false);
+    scene.assert_kept(partition, &["the first record"], 0);
+}
+
+#[test]
+fn earlier_root_does_not_bring_back_a_record_that_was_aborted_since() {
+    for loses_marker in [false, true] {
+        let mut scene = Scene::with_bucket();
+        let partition = scene.partitions[1];
+        let mut producer = scene.producer();
+        scene.write(&mut producer, partition, "aborted");
+        scene.upload(partition, "its neighbor");
+        let earlier = scene.bucket().names("");
+        scene.abort(&mut producer);
+        scene.assert_settled(partition, &["its neighbor"]);
+        scene.checkpoint();
+        // The lane drops the aborted range with these segments.
+        (0..2).for_each(|_| scene.evict(partition));
+
+        let mut lost = scene.bucket().names(if loses_marker { "lanes/" } else { ".root" });
+        lost.retain(|name| !earlier.contains(name));
+        scene.lose(&lost);
+        if loses_marker {
+            let finding = scene.loss();
+            assert!(finding.contains("offsets 0 to 0 "), "{finding}");
+            scene.accept_loss();
+        }
+        scene.assert_kept(partition, &["its neighbor"], if loses_marker { 2 } else { 0 });
+    }
+}
+
+#[test]
+fn older_catalog_is_rebuilt_with_outcomes_from_the_next_one() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    let mut values: Vec<String> = (0..63).map(|number| format!("record {number}")).collect();
+    values.iter().for_each(|value| scene.upload(partition, value));
+
+    let [mut aborting, mut committing] = ["a", "c"].map(|name| scene.init(name, 600_000));
+    scene.write(&mut aborting, partition, "aborted");
+    scene.write(&mut committing, partition, "committed");
+    scene.checkpoint();
+    scene.abort(&mut aborting);
+    scene.commit(&mut committing);
+    scene.upload(partition, "in the next catalog");
+    scene.evict_all();
+
+    let mut full = scene.bucket().names(".catalog");
+    full.retain(|name| scene.bucket().content(name).unwrap().len() > 4_000);
+    scene.lose(&full);
+    values.extend(["committed".into(), "in the next catalog".into()]);
+    scene.assert_kept(partition, &values.iter().map(String::as_str).collect::<Vec<_>>(), 0);
+}
+
+#[test]
+fn lost_pack_with_only_trimmed_records_is_no_loss() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    scene.upload(partition, "trimmed");
+    scene.upload(partition, "kept");
+    scene.evict_all();
+    scene.call(partition, &DeleteRecords { partition, before: Offset(1), timeout_ms: 0 }).unwrap();
+
+    scene.lose(&scene.objects_with("trimmed"));
+    assert!(scene.verify().may_evict());
+    assert_eq!(scene.read_from(scene.leader(partition), partition, 1).values, ["kept"]);
+}
+
+#[test]
+pub fn repair_never_lists_a_pack_of_the_superseded_cluster() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    scene.operate(BucketAction::Hold);
+    let backups = [0, 1, 2].map(|broker| scene.cluster.back_up(broker));
+    scene.upload(partition, "of the former owner");
+
+    (0..3).for_each(|broker| scene.cluster.kill(broker));
+    (0..3).for_each(|broker| scene.cluster.restart_with(broker, &backups[broker]));
+    scene.pass(FAILOVER);
+    scene.attach(&take_over()).unwrap();
+    scene.upload(partition, "with the same offset");
+    scene.evict_all();
+
+    scene.lose(&scene.objects_with("with the same offset"));
+    assert!(scene.loss().contains("offsets 0 to 0 "));
+}
+
+#[test]
+fn ordinary_inspection_finds_a_damaged_backup_and_the_lane_renews_it() {
+    let (mut scene, partition) = compacted();
+    scene.corrupt_in_bucket("other=kept");
+    scene.attach(&BucketOperate { point_interval_ms: Some(5_000), ..attachment() }).unwrap();
+    scene.pass(EVICTION);
+    assert_eq!(scene.drill().values(partition), ["k=old", "other=kept"]);
+}
+
+#[test]
+fn renewal_takes_a_record_that_all_disks_have_lost_from_the_damaged_backup() {
+    for is_single in [true, false] {
+        let (mut scene, partition) = compacted();
+        if is_single {
+            scene = scene.successor(PointChoice::Newest);
+        }
+        scene.upload(partition, "third=only in the backup");
+        scene.upload(partition, "fourth=only on the disks");
+        (0..2).for_each(|_| scene.restart_all());
+        for broker in scene.live_brokers() {
+            assert!(scene.cluster.world(broker).corrupt(b"only in the ba") > 0);
+        }
+
+        scene.lose(&scene.objects_with("only on the disks"));
+        assert!(scene.verify().may_evict());
+        assert_eq!(scene.drill().values(partition).len(), 4);
+    }
+}
+
+#[test]
+fn record_that_is_corrupt_on_the_only_disk_is_read_from_the_history() {
+    let mut scene = Scene::with_bucket().successor(PointChoice::Newest);
+    let partition = scene.partitions[1];
+    scene.configure("remote.storage.enable", "false");
+    scene.upload(partition, "the corrupt record");
+    scene.produce(partition, "the next record");
+    (0..2).for_each(|_| scene.restart_all());
+    assert!(scene.cluster.world(0).corrupt(b"the corrupt rec") > 0);
+
+    // The first read of the record fails, and clients repeat it.
+    let end = scene.query(corelog_protocol::message::OffsetsQuery::bounds(partition)).committed_end;
+    scene.call(partition, &fetch_committed(partition, end.0 - 2, 0)).unwrap();
+    assert_eq!(scene.values(partition), ["the corrupt record", "the next record"]);
+}
+
+#[test]
+fn attachment_refuses_half_a_copy_and_leaves_the_settings_alone() {
+    let (mut scene, partition) = evicted();
+    scene.operate(BucketAction::Detach);
+    let whole = scene.bucket().snapshot();
+    scene.lose(&scene.objects_with("the first record"));
+
+    let request = BucketOperate { points_kept_ms: Some(HOUR_MS), ..attachment() };
+    assert!(scene.attach(&request).unwrap_err().contains(".pack is missing"));
+    assert_eq!(scene.record().settings.points_kept_ms, 1);
+    assert_eq!(scene.bucket().names("claims/").len(), 1);
+
+    scene.bucket().put_back(&whole);
+    scene.attach(&request).unwrap();
+    assert_eq!(scene.record().settings.points_kept_ms, HOUR_MS);
+    scene.assert_kept(partition, &["the first record"], 0);
+}
+
+#[test]
+fn cluster_whose_roots_a_successor_has_swept_goes_on_only_with_a_copy_of_the_bucket() {
+    let (mut scene, partition) = evicted();
+    scene.checkpoint();
+    scene.operate(BucketAction::Detach);
+    let mut successor = scene.successor(PointChoice::Newest);
+    successor.assert_kept(partition, &["the first record"], 0);
+
+    assert!(scene.attach(&take_over()).unwrap_err().contains("copy the folder `lanes`"));
+    successor.checkpoint();
+
+    scene.lose_all("claims/");
+    scene.lose_all("points/");
+    scene.attach(&take_over()).unwrap();
+    assert_eq!(scene.record().generation, 3, "the successor's objects have generation 2");
+    scene.assert_kept(partition, &["the first record"], 0);
+}
+
+#[test]
+fn index_that_is_put_back_spares_the_download_of_its_packs() {
+    let (mut scene, partition) = evicted();
+    let versions = scene.bucket().snapshot();
+    let pack = scene.objects_with("the first record").remove(0);
+    scene.lose_all("lanes/");
+    scene.loss();
+
+    scene.bucket().put_back(&versions);
+    scene.set_bucket_fault(move |order| (*order.name() == *pack).then(|| unavailable(order)));
+    scene.operate(BucketAction::Recheck);
+    scene.until_record(BucketRecord::may_evict);
+    scene.set_bucket_down(false);
+    scene.assert_kept(partition, &["the first record"], 0);
+}
+
+#[test]
+fn loss_stays_a_finding_after_its_records_have_expired() {
+    let (mut scene, partition) = evicted();
+    scene.lose(&scene.objects_with("the first record"));
+    scene.loss();
+
+    scene.call(partition, &DeleteRecords { partition, before: Offset(72), timeout_ms: 0 }).unwrap();
+    assert!(scene.loss().contains("offsets 0 to"));
+    scene.accept_loss();
+}
+
+#[test]
+fn erased_records_leave_a_bucket_again_that_was_set_back() {
+    let mut scene = Scene::with_bucket();
+    let other = scene.create(&topic_create("other", 3))[1];
+    scene.produce(scene.partitions[1], "a secret");
+    scene.produce(other, "the neighbor");
+    scene.evict(other);
+    let before = scene.bucket().snapshot();
+
+    scene.administer(&TopicDelete { name: "t".into(), timeout_ms: 0 });
+    let operation = Operation::Erase { lanes: Vec::new() };
+    scene.administer(&Operate { operation, check_only: false, timeout_ms: 0 });
+    for _ in 0..2 {
+        scene.pass(Nanos::from_secs(90));
+        scene.assert_kept(other, &["the neighbor"], 0);
+        assert_eq!(scene.objects_with("a secret"), []);
+        scene.pass(EVICTION);
+        scene.bucket().set_back(&before);
+    }
+}
+
+#[test]
+fn pack_that_the_store_forgets_during_its_upload_is_stored_again() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    let mut has_forgotten = false;
+    scene.set_bucket_fault(move |order| {
+        let is_pack = matches!(order, BucketOrder::Put { name, .. } if name.ends_with(".pack"));
+        (is_pack && !std::mem::replace(&mut has_forgotten, true)).then_some(Ok(BucketDone::Done))
+    });
+    scene.produce(partition, "the first record");
+    scene.evict(partition);
+    assert!(!scene.is_on_a_disk("the first record"));
+    assert_eq!(scene.values(partition), ["the first record"]);
+}

@@ -1,0 +1,133 @@
+//! Lasting damage in the bucket: objects vanish, shrink or rot, and the store forgets its last writes.
+//!
+//! No checker excuses a lost record. So at the end of the faults, the operator puts back the packs
+//! with evicted records. That is possible only until a verification has called the bucket intact.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use corelog_base::io::bucket::BucketOrder;
+
+use super::World;
+
+const FAULTS_MAX: u32 = 6;
+/// A fault hits one of so many newest objects of its kind. Most older ones are unused.
+const RECENT_MAX: u64 = 6;
+const KINDS: [&str; 9] =
+    [".root", ".root", ".catalog", ".catalog", ".pack", ".pack", ".state", "points/", "claims/"];
+
+#[derive(Debug, Default)]
+pub(super) struct BucketDamage {
+    /// The objects that the brokers have stored and not deleted, the oldest first.
+    written: Vec<Box<str>>,
+    /// The former contents of the damaged packs.
+    old_versions: BTreeMap<Box<str>, Bytes>,
+    /// Version of the metadata at the last fault, until a later verification has passed.
+    unverified: Option<u64>,
+    count: u32,
+}
+
+impl BucketDamage {
+    pub fn is_unverified(&self) -> bool {
+        self.unverified.is_some()
+    }
+}
+
+impl World {
+    /// The bucket has carried out an order.
+    pub(super) fn damage_bucket(&mut self, order: &BucketOrder) {
+        let Some(period) = self.plan.bucket.and_then(|plan| plan.damage_period) else { return };
+        self.end_bucket_damage();
+
+        let damage = &mut self.store.damage;
+        match order {
+            BucketOrder::Delete { names } => {
+                damage.written.retain(|name| !names.contains(name));
+                damage.old_versions.retain(|name, _| !names.contains(name));
+            }
+            BucketOrder::Put { name, .. } | BucketOrder::Create { name, .. }
+                if !name.starts_with("probes/") =>
+            {
+                damage.written.push(name.clone());
+                if !self.ending.has_begun()
+                    && damage.count < FAULTS_MAX
+                    && self.random.chance(1, period)
+                {
+                    damage.count += 1;
+                    self.strike_bucket();
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn strike_bucket(&mut self) {
+        let newest_first = self.store.damage.written.iter().rev().cloned();
+        if self.random.chance(1, 5) {
+            self.counts.one("fault bucket set back");
+            let forgotten: Vec<_> =
+                newest_first.take(1 + self.random.below(3 * RECENT_MAX) as usize).collect();
+            return forgotten.iter().for_each(|name| self.replace_object(name, None));
+        }
+
+        let kind = KINDS[self.random.below(KINDS.len() as u64) as usize];
+        let recent = newest_first.filter(|name| name.contains(kind));
+        let Some(name) = recent.take(1 + self.random.below(RECENT_MAX) as usize).last() else {
+            return;
+        };
+        let Some(content) = self.store.objects.content(&name).filter(|bytes| !bytes.is_empty())
+        else {
+            return;
+        };
+
+        let at = self.random.below(content.len() as u64) as usize;
+        let mut rotten = content.to_vec();
+        rotten[at] ^= 1;
+        let damaged = match self.random.below(3) {
+            0 => None,
+            1 => Some(content.slice(..at)),
+            _ => Some(rotten.into()),
+        };
+        self.counts.one("fault bucket object damaged");
+        self.replace_object(&name, damaged);
+    }
+
+    fn replace_object(&mut self, name: &str, content: Option<Bytes>) {
+        self.line(|| {
+            format!(
+                "bucket: {name} is damaged, and has {:?} bytes",
+                content.as_ref().map(Bytes::len)
+            )
+        });
+        let store = &mut self.store;
+        store.points.excuse(store.objects.names("points/"));
+        if let Some(old) = store.objects.content(name).filter(|_| name.ends_with(".pack")) {
+            store.damage.old_versions.entry(name.into()).or_insert(old);
+        }
+        store.damage.unverified = Some(self.checks.commits.expired.state().version());
+        store.objects.tamper(name, content);
+    }
+
+    fn end_bucket_damage(&mut self) {
+        let commits = &self.checks.commits;
+        let damage = &mut self.store.damage;
+        let (Some(version), Some(record)) = (damage.unverified, commits.expired.state().bucket())
+        else {
+            return;
+        };
+
+        if record.inspections.verified_at > version && record.may_evict() {
+            self.counts.one("damaged buckets verified");
+            damage.unverified = None;
+            damage.old_versions.clear();
+        } else if self.ending.has_begun() {
+            let needed = damage
+                .old_versions
+                .extract_if(.., |name, _| commits.bucket.has_evicted(name, &commits.expired));
+            for (name, content) in needed {
+                self.counts.one("packs put back");
+                self.store.objects.tamper(&name, Some(content));
+            }
+        }
+    }
+}
