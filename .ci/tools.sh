@@ -15,5 +15,11 @@ need_minio() {
     command -v minio >/dev/null || micromamba create --quiet --yes --prefix "$tools" --channel conda-forge --no-deps "minio-server=$version"
 }
 
+need_seaweedfs() {
+    local tools=${XDG_CACHE_HOME:-$HOME/.cache}/corelog/seaweedfs
+    PATH=$tools/bin:$PATH
+    command -v weed >/dev/null || micromamba create --quiet --yes --prefix "$tools" --channel conda-forge seaweedfs
+}
+
 # Arguments: filters for the tests in broker/testing/system.
 system_tests() { cargo test --package corelog-system --test it -- --test-threads 1 --nocapture "$@"; }
