@@ -93,6 +93,7 @@ fn service_cores_follow_the_shards_and_leave_them_the_node_of_the_card() {
 fn isolated_cores_come_first_and_do_not_limit_the_throughput() {
     let folder = Folder::of("amd-epyc");
     folder.edit("host.toml", "isolated\" = \"8-31", "isolated\" = \"30-31");
+    folder.edit("host.toml", "Cpus_allowed_list:\t0-7", "Cpus_allowed_list:\t0-29");
     assert_eq!(plan(&folder, "")["cores"], json!([30]));
     assert_eq!(shard_count(&folder, "--goal throughput"), 29);
 }
