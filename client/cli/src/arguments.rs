@@ -134,6 +134,7 @@ pub enum CleanerAction {
 #[derive(Subcommand, Debug)]
 pub enum ClusterCommand {
     /// Show the problems of the cluster, and the next step for each. Exits with 9 if it is degraded, with 10 if critical.
+    #[command(alias = "health")]
     Status {
         /// Also show all brokers and lanes: leaders, replicas, lag and load. JSON always has them.
         #[arg(long)]

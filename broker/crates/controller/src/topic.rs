@@ -278,7 +278,7 @@ impl Topic {
         if configs.pool() != self.configs.pool() {
             return Err(
                 "the pool of a topic cannot change, since partitions stay in their lanes: create another \
-                 topic and fill it with `corelog topic copy`, or list this topic's lanes in the brokers' `pools`",
+                 topic and fill it with `corelog topic copy OLD --to NEW --from THIS_CLUSTER`, or list this topic's lanes in the brokers' `pools`",
             );
         }
         let settings = checked(configs.settings(changed.partitions))?;

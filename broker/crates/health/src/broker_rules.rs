@@ -215,7 +215,7 @@ fn add_lost_records(round: &mut Round<'_>, partition: PartitionId, first: Offset
     let places = if has_bucket { "disks and the bucket" } else { "disks" };
     let advice = format!(
         "check the {places}, and move consumers on to offset {}; this ends when retention or \
-         `corelog topic trim` removes these offsets",
+         `corelog topic trim` removes these offsets, but a trim also deletes the intact records before them",
         last.0.saturating_add(1)
     );
     round.add(Condition::DataLost, format!("{name}/{index}"), summary, &advice);

@@ -195,7 +195,7 @@ fn next_steps(restore: &Restore, restored: &Restored) -> String {
         ),
         Mode::TakeOver => format!(
             "{start}\n\
-             2. Keep the old brokers stopped, and restart all clients. Everything after the point is lost.\n\
+             2. Keep the old brokers stopped, and restart all clients. Only their disks may have records after the point.\n\
              3. Each lane has one copy. Get more with `corelogd add-brokers`."
         ),
     }

@@ -23,7 +23,11 @@ pub fn section(observed: &Observed, layout: Option<&Layout>) -> Section {
         ]
     };
     Section {
-        title: "Load",
+        title: if layout.is_some() {
+            "Load"
+        } else {
+            "Load (name the brokers' layout to see their cores)"
+        },
         header: ["broker", "shard", "core", "pool", "busy", "topics"].map(String::from).to_vec(),
         rows: observed.shards.iter().map(row).collect(),
     }

@@ -54,7 +54,7 @@ impl Config {
         match self.data.iter().position(|listed| listed == path) {
             Some(index @ 1..) => Ok(index as u16),
             _ => Err(ConfigError(format!(
-                "`pools` reserves {}: list it in `data` too, behind a directory for the other topics.",
+                "`pools` reserves {}: list it in `data` too, behind a directory for the other topics. The first directory cannot be reserved.",
                 path.display()
             ))),
         }

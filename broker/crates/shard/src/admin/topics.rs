@@ -40,7 +40,7 @@ const NO_NEIGHBOR: Refusal = Refusal::new(
 const UNKNOWN_POOL: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "no broker has it: choose one from `corelog cluster pools`, or add it to the brokers' \
-     setting `pools` and restart them",
+     setting `pools` and restart them. To copy a topic out of that pool, create the copy first",
 );
 const POOL_PENDING: Refusal = Refusal::retry_soon(
     ErrorCode::Recovering,
