@@ -81,11 +81,11 @@ impl BucketCheck {
         Ok(())
     }
 
-    /// Whether a pack has a live batch that has left the disks.
+    /// Whether a pack has a batch that has left the disks.
     pub fn has_evicted(&self, name: &str, expired: &Expired) -> bool {
         let mut batches =
             self.packs.get(name).into_iter().flatten().filter_map(|place| self.batches.get(place));
-        batches.any(|batch| expired.is_evicted(&batch.header) && !expired.is_dead(&batch.header))
+        batches.any(|batch| expired.is_evicted(&batch.header))
     }
 
     /// A local start has moved over these offsets.

@@ -9,7 +9,10 @@ use bytes::Bytes;
 use corelog_base::io::bucket::BucketOrder;
 
 use super::World;
+use crate::trace::Violation;
 
+/// Time for all repairs, in ns. The cluster takes up to 20 s to confirm that its claim is lost.
+const REPAIR_NANOS_MAX: u64 = 60_000_000_000;
 const FAULTS_MAX: u32 = 6;
 /// A fault hits one of so many newest objects of its kind. Most older ones are unused.
 const RECENT_MAX: u64 = 6;
@@ -59,6 +62,19 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    /// `since`: the end of the faults.
+    pub(super) fn awaits_bucket_repair(&mut self, since: u64) -> bool {
+        let is_damaged = self.store.damage.is_unverified();
+        if is_damaged && self.now > since + REPAIR_NANOS_MAX {
+            let record = self.checks.commits.expired.state().bucket();
+            self.violated(Violation::new(
+                "liveness",
+                format!("the bucket is not repaired: {record:?}"),
+            ));
+        }
+        is_damaged
     }
 
     fn strike_bucket(&mut self) {

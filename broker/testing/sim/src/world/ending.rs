@@ -258,6 +258,10 @@ impl World {
         let phase = self.ending.phase;
         match phase {
             Phase::Progress => self.watch_progress(waited),
+            // Readers wait for a damaged bucket, so their time begins with its repair.
+            Phase::Settling if self.awaits_bucket_repair(self.ending.began) => {
+                self.ending.since = self.now
+            }
             Phase::Settling
                 if self.is_settled()
                     && self
