@@ -17,6 +17,7 @@
 mod admission;
 mod cold;
 mod committed;
+mod damage;
 mod slices;
 mod waking;
 
@@ -446,24 +447,6 @@ impl FetchHandler<'_> {
             }
         }
         None
-    }
-
-    /// Adds the result of a read that met damage. `is_led_elsewhere`: a replica with the entries intact serves them.
-    pub(crate) fn add_damaged(&mut self, damaged: DamagedRead, is_led_elsewhere: bool) {
-        let DamagedRead { fetch, bounds, range, .. } = damaged;
-        if !is_led_elsewhere {
-            return self.add_lost_range(fetch, bounds, range);
-        }
-        let Some(job) = self.fetches.jobs.get(fetch) else { return };
-        let partition = job.fetch.partitions[job.found.len()].partition;
-        self.add_error(fetch, partition, ErrorCode::NotLeader, bounds, None);
-    }
-
-    fn add_lost_range(&mut self, id: JobId, bounds: PartitionBounds, range: Range<Offset>) {
-        let Some(job) = self.fetches.jobs.get(id) else { return };
-        let partition = job.fetch.partitions[job.found.len()].partition;
-        let range = Some(range).filter(|range| range.start < range.end);
-        self.add_error(id, partition, ErrorCode::RangeCorrupt, bounds, range);
     }
 
     fn add_error(
