@@ -116,7 +116,7 @@ pub enum BucketCondition {
         finding: Box<str>,
         objects: Vec<u64>,
     },
-    /// From cluster version 4 on.
+    /// Occurs only from cluster version 4 on.
     Defective(Defects),
 }
 
@@ -125,7 +125,7 @@ pub enum BucketCondition {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Defects {
     pub stage: DefectStage,
-    /// For the operator.
+    /// Tells the operator the lost records, or the cause of the repair.
     pub finding: Box<str>,
     /// The nonces of the objects. Repairs and inspections read these again.
     pub objects: Vec<u64>,

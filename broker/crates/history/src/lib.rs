@@ -51,7 +51,7 @@ pub use lineage::{Lineage, SkippedNumbers, last_writer};
 pub use names::{LaneFolder, ObjectId, ObjectKind, ObjectRef};
 pub use pack::{Extent, PackBuilder, PackRef, StoredPack, Times, entries};
 pub use repack::{Repacked, repack};
-pub use repair::{Needed, Repair, Repaired, find_copies, rebuild_backup};
+pub use repair::{LostCatalogs, Needed, Repair, Repaired, find_copies, rebuild_backup};
 pub use root::Root;
 pub use semaphore::Permit;
 pub use upload::{AbortedRanges, LogStarts, Upload};

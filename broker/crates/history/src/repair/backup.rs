@@ -30,9 +30,10 @@ pub async fn rebuild_backup(
     bytes: u64,
     history_end: impl Fn(PartitionId) -> Offset,
 ) -> Result<Option<Vec<Catalog>>, BucketError> {
-    let Some(packs) = find_packs(bucket, lineage, bytes, history_end).await? else {
+    let packs = find_packs(bucket, lineage, Lsn(0)..Lsn(u64::MAX), bytes, history_end).await?;
+    if packs.iter().map(|pack| u64::from(pack.object.bytes)).sum::<u64>() != bytes {
         return Ok(None);
-    };
+    }
 
     let mut catalogs = Vec::new();
     let mut outcomes = BTreeMap::<PartitionId, Outcomes>::new();
@@ -65,21 +66,24 @@ pub async fn rebuild_backup(
     }
 
     for (partition, outcomes) in outcomes {
-        let Some(aborted) = outcomes.aborted() else { return Ok(None) };
+        if !outcomes.withheld().is_empty() {
+            return Ok(None);
+        }
         for catalog in &mut catalogs {
-            catalog.add_aborted(partition, aborted);
+            catalog.add_aborted(partition, outcomes.aborted());
         }
     }
     Ok(Some(catalogs))
 }
 
-/// The packs of the backup, the newest first.
-async fn find_packs(
+/// The packs of the backup within these LSNs, the newest first, until they have so many bytes.
+pub async fn find_packs(
     bucket: &Bucket,
     lineage: &Lineage,
+    lsns: Range<Lsn>,
     bytes: u64,
     history_end: impl Fn(PartitionId) -> Offset,
-) -> Result<Option<Vec<PackRef>>, BucketError> {
+) -> Result<Vec<PackRef>, BucketError> {
     let listing = Listing::load(bucket, lineage.folder).await?;
     let in_history = packs_of_history(bucket, lineage, &listing).await?;
     let is_candidate = |id: &ObjectId| lineage.contains(*id) && !in_history.contains(id);
@@ -106,13 +110,14 @@ async fn find_packs(
         // The packs of a failed upload overlap those of its repetition, which reach at least as far.
         found.sort_by_key(|pack| Reverse(pack.end_lsn));
         for pack in found {
-            if packs.last().is_none_or(|later| pack.end_lsn <= later.first_lsn) {
+            let end = packs.last().map_or(lsns.end, |later| later.first_lsn);
+            if lsns.start <= pack.first_lsn && pack.end_lsn <= end {
                 found_bytes += u64::from(pack.object.bytes);
                 packs.push(pack);
             }
         }
     }
-    Ok((found_bytes == bytes).then_some(packs))
+    Ok(packs)
 }
 
 /// The packs that the newest readable root has in its history. They need not be read.

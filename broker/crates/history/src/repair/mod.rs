@@ -22,6 +22,7 @@
 
 mod backup;
 mod outcomes;
+mod remains;
 mod search;
 mod window;
 
@@ -31,6 +32,7 @@ pub use backup::{find_copies, rebuild_backup};
 use corelog_base::io::bucket::BucketError;
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
+pub use remains::LostCatalogs;
 use search::Search;
 use window::{Piece, Window};
 
@@ -122,7 +124,7 @@ impl Repair {
     /// # Errors
     /// The bucket fails, or lacks the cluster's claim.
     pub async fn run(mut self, upload: &mut Upload) -> Result<Option<Repaired>, BucketError> {
-        // Without the claim, this broker sees another place or an error page, and all would seem lost.
+        // Without the claim, this broker sees another place or an error page, where every object seems lost.
         let bucket = upload.bucket.clone();
         claim::read(&bucket, self.generation).await?;
 
@@ -367,7 +369,7 @@ impl Run<'_> {
         window.store(self.upload, parts, &self.repair.starts).await
     }
 
-    /// Replaces the unreadable pieces as far as possible, and notes the others.
+    /// Replaces the unreadable pieces as far as possible, and notes the remaining ones.
     /// `near`: an object that was written soon after the window's packs.
     async fn mend(&mut self, window: &mut Window, near: ObjectId) -> Result<(), BucketError> {
         let partitions = &self.repair.partitions;

@@ -164,7 +164,7 @@ impl Walk<'_> {
 
 impl Outcomes {
     /// `is_undecided`: the batch itself needs an outcome. Otherwise it counts only as a marker.
-    fn on_batch(&mut self, entry: &IntactEntry<'_>, pack: ObjectId, is_undecided: bool) {
+    pub fn on_batch(&mut self, entry: &IntactEntry<'_>, pack: ObjectId, is_undecided: bool) {
         let offset = entry.header.base_offset;
         if offset > self.next {
             // Compaction removes an abort marker after its batches. A pack from before may still have those.
@@ -199,7 +199,7 @@ impl Outcomes {
     }
 
     /// No later marker tells the outcome of the open batches in these packs.
-    fn give_up(&mut self, is_affected: impl Fn(ObjectId) -> bool) {
+    pub fn give_up(&mut self, is_affected: impl Fn(ObjectId) -> bool) {
         self.open.retain(|producer, batches| {
             let affected = batches.extract_if(.., |(_, pack)| is_affected(*pack));
             self.undecided.extend(affected.map(|(offset, _)| (*producer, offset)));
@@ -208,7 +208,7 @@ impl Outcomes {
     }
 
     /// The base offsets of the batches without an outcome.
-    fn withheld(&self) -> BTreeSet<Offset> {
+    pub fn withheld(&self) -> BTreeSet<Offset> {
         let is_aborted =
             |producer, offset| self.aborted.iter().any(|range| range.contains(producer, offset));
         let unknown =
@@ -225,8 +225,7 @@ impl Outcomes {
         self.on_batch(entry, pack, true);
     }
 
-    /// `None` if a batch has no outcome.
-    pub fn aborted(&self) -> Option<&[AbortedRange]> {
-        self.undecided.is_empty().then_some(&self.aborted)
+    pub fn aborted(&self) -> &[AbortedRange] {
+        &self.aborted
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
 use corelog_history::inspection::Defect;
 use corelog_history::{
-    Bucket, Catalog, Extent, LaneFolder, ObjectId, PackRef, Root, confirmed, entries,
+    Bucket, Catalog, Extent, LaneFolder, LostCatalogs, ObjectId, PackRef, Root, confirmed, entries,
     rebuild_backup,
 };
 use corelog_protocol::batch::BATCH_HEADER_BYTES;
@@ -18,6 +18,7 @@ use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 
 use crate::format::tier::TierImage;
+use crate::format::upkeep::UpkeepImage;
 use crate::state::epochs::Epochs;
 
 /// A catalog of the backup, or the id of an unreadable one with the reason.
@@ -48,6 +49,7 @@ pub async fn load_catalogs(
     bucket: &Bucket,
     folder: LaneFolder,
     tier: &TierImage,
+    upkeep: &UpkeepImage,
 ) -> Result<Vec<Listed>, BucketError> {
     let listed = match load_listed(bucket, folder, tier).await {
         Ok(listed) if listed.iter().all(Result::is_ok) => return Ok(listed),
@@ -56,11 +58,27 @@ pub async fn load_catalogs(
     };
 
     let history_end = |partition| tier.partition(partition).history_end;
-    match rebuild_backup(bucket, &tier.lineage(folder.lane), tier.backup.bytes, history_end).await?
+    let lineage = tier.lineage(folder.lane);
+    if let Some(catalogs) = rebuild_backup(bucket, &lineage, tier.backup.bytes, history_end).await?
     {
-        Some(catalogs) => Ok(catalogs.into_iter().map(Ok).collect()),
-        None => listed,
+        return Ok(catalogs.into_iter().map(Ok).collect());
     }
+
+    let mut listed = listed?;
+    listed.dedup_by(|next, one| next.is_err() && one.is_err());
+    let tombstone_end =
+        |partition| Offset(upkeep.compaction(partition).map_or(0, |point| point.tombstone_end));
+    for at in (0..listed.len()).rev() {
+        if listed[at].is_ok() {
+            continue;
+        }
+        let lost = lost_between(&listed[..at], &listed[at..], tier);
+        let remains = lost.salvage(bucket, &lineage, history_end, tombstone_end).await?;
+        if !remains.is_empty() {
+            listed.splice(at..=at, remains.into_iter().map(Ok));
+        }
+    }
+    Ok(listed)
 }
 
 async fn load_listed(
@@ -74,6 +92,28 @@ async fn load_listed(
         catalogs.push(loaded.map_err(|error| (stored.object.id, error)));
     }
     Ok(catalogs)
+}
+
+fn lost_between(before: &[Listed], after: &[Listed], tier: &TierImage) -> LostCatalogs {
+    let mut lsns = Lsn(0)..tier.uploaded_end;
+    let listed = tier.partitions.iter();
+    let mut lost: BTreeMap<_, _> =
+        listed.map(|(id, listed)| (*id, listed.history_end..listed.end)).collect();
+
+    for catalog in before.iter().flatten() {
+        lsns.start = catalog.packs().last().map_or(lsns.start, |pack| pack.end_lsn);
+        for (partition, extent) in catalog.extents_by_pack().concat() {
+            lost.entry(partition).and_modify(|lost| lost.start = lost.start.max(extent.next));
+        }
+    }
+    for catalog in after.iter().rev().flatten() {
+        lsns.end = catalog.packs().first().map_or(lsns.end, |pack| pack.first_lsn);
+        for (partition, extent) in catalog.extents_by_pack().concat() {
+            lost.entry(partition).and_modify(|lost| lost.end = lost.end.min(extent.first));
+        }
+    }
+
+    LostCatalogs { lsns, offsets: lost, is_last: after.iter().all(Result::is_err) }
 }
 
 impl Stretch {
@@ -126,24 +166,7 @@ impl Stretch {
         tier: &TierImage,
         cause: (ObjectId, BucketError),
     ) -> Self {
-        let mut lsns = Lsn(0)..tier.uploaded_end;
-        let listed = tier.partitions.iter();
-        let mut lost: BTreeMap<_, _> =
-            listed.map(|(id, listed)| (*id, listed.history_end..listed.end)).collect();
-
-        for catalog in before.iter().flatten() {
-            lsns.start = catalog.packs().last().map_or(lsns.start, |pack| pack.end_lsn);
-            for (partition, extent) in catalog.extents_by_pack().concat() {
-                lost.entry(partition).and_modify(|lost| lost.start = lost.start.max(extent.next));
-            }
-        }
-        for catalog in after.iter().rev().flatten() {
-            lsns.end = catalog.packs().first().map_or(lsns.end, |pack| pack.first_lsn);
-            for (partition, extent) in catalog.extents_by_pack().concat() {
-                lost.entry(partition).and_modify(|lost| lost.end = lost.end.min(extent.first));
-            }
-        }
-
+        let LostCatalogs { lsns, offsets: lost, .. } = lost_between(before, after, tier);
         let hole = |(partition, offsets)| Hole { partition, offsets, lsns: lsns.clone() };
         Self {
             batches: Vec::new(),

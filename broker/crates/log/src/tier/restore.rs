@@ -129,7 +129,7 @@ impl LaneRestore {
             target,
             first_lsn,
             next_lsn: tier.uploaded_end,
-            catalogs: backup::load_catalogs(bucket, folder, &tier).await?,
+            catalogs: backup::load_catalogs(bucket, folder, &tier, &state.upkeep).await?,
             copied_ends: BTreeMap::new(),
             copied_end: first_lsn,
             losses: Vec::new(),

@@ -79,7 +79,7 @@ impl Log {
             backup_bytes: image.backup.bytes,
             evicted_partitions: evicted.count() as u32,
             upload_failure: self.uploader.failure().cloned(),
-            read_failure: self.bucket_reads.failure().cloned(),
+            read_failure: self.bucket_reads.failure_since(self.uploader.repaired_at()).cloned(),
         })
     }
 

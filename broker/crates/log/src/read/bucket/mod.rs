@@ -44,9 +44,9 @@ impl BucketReads {
         self.shelf.deadline()
     }
 
-    /// A read that has failed within the last minute.
-    pub fn failure(&self) -> Option<&ReadFailure> {
-        self.read_failure.as_ref().map(|(failure, _)| failure)
+    /// A read that has failed within the last minute, and not before this time.
+    pub fn failure_since(&self, time: Monotonic) -> Option<&ReadFailure> {
+        self.read_failure.as_ref().and_then(|(failure, at)| (*at >= time).then_some(failure))
     }
 
     pub fn alarm(&self) -> Option<(Alarm, Monotonic)> {

@@ -184,6 +184,11 @@ impl Uploader {
             || self.failures.alarm().is_some()
     }
 
+    /// Failures from before this time are out of date.
+    pub fn repaired_at(&self) -> Monotonic {
+        self.repaired.map_or(Monotonic(0), |(_, at)| at)
+    }
+
     /// `read_alarm`: the object that consumers have last failed to read, with the time of that.
     pub fn report(
         &self,

@@ -407,3 +407,23 @@ fn no_pair_of_faults_costs_a_record_that_still_exists() {
         vec![faults[first].clone(), of_objects[second].clone()]
     }));
 }
+
+#[test]
+#[ignore = "takes long: .ci/long bucket"]
+fn no_loss_of_an_index_together_with_a_pack_costs_a_record_that_still_exists() {
+    let original = Original::new();
+    let names = original.bucket.names("lanes/2/");
+    let newest =
+        |kind, count| names.iter().rev().filter(move |name| name.ends_with(kind)).take(count);
+
+    let mut cases = Vec::new();
+    for index in newest(".catalog", 2).chain(newest(".root", 1)) {
+        for pack in newest(".pack", usize::MAX) {
+            cases.extend(
+                [Fault::Delete, Fault::Corrupt]
+                    .map(|fault| vec![Fault::Delete(index.clone()), fault(pack.clone())]),
+            );
+        }
+    }
+    original.check(cases.into_iter());
+}

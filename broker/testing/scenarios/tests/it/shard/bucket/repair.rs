@@ -1,9 +1,11 @@
 //! The bucket loses objects for good, or seems to. No record that still exists is given up.
 
 use corelog_base::io::bucket::{BucketDone, BucketError, BucketErrorKind, BucketOrder};
+use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
 use corelog_controller::bucket::{BucketRecord, Defects};
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_history::{Index, Lineage, LogStarts, Needed, Repair, Times, Upload, point};
+use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use corelog_protocol::message::{
     BucketAction, BucketOperate, DeleteRecords, Operate, Operation, TopicDelete,
 };
@@ -445,4 +447,49 @@ fn pack_that_the_store_forgets_during_its_upload_is_stored_again() {
     scene.evict(partition);
     assert!(!scene.is_on_a_disk("the first record"));
     assert_eq!(scene.values(partition), ["the first record"]);
+}
+
+#[test]
+fn large_loss_stays_accepted_when_the_metadata_has_forgotten_its_packs() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    scene.produce(partition, "the record");
+    let id = scene.checkpoint();
+    scene.lose_all(".pack");
+
+    scene.bucket().run(scene.wall(), async |bucket| {
+        let point::LanePoint { folder, root, .. } =
+            point::read(&bucket, id).await.unwrap().lanes[1];
+        let pack_under = async |root| {
+            let found = Index::new(bucket.clone(), folder, root, 0)
+                .find(partition, Offset(0), |_| true)
+                .await;
+            found.unwrap().unwrap().first().1.object
+        };
+        let accepted: Vec<u64> = (0..2_000).chain([pack_under(root).await.id.nonce]).collect();
+
+        let needed = Needed {
+            log_start: Offset(0),
+            local_start: Offset(1),
+            history_end: Offset(1),
+            compacted_end: Offset(0),
+            aborted: Vec::new(),
+            aborted_from: Offset(1),
+            latest: Times::NONE,
+        };
+        let repair = Repair {
+            lineage: Lineage { folder, number: root.id.number, skipped: Default::default() },
+            root,
+            generation: 1,
+            uploaded_end: Lsn(100),
+            starts: LogStarts([(partition, Offset(0))].into()),
+            partitions: [(partition, needed)].into(),
+            suspects: [].into(),
+        };
+        let mut upload =
+            Upload::new(bucket.without(&accepted), folder, root.id.number + 1, Random::new(1));
+        let repaired = repair.run(&mut upload).await.unwrap().unwrap();
+        let root = upload.put_root(&repaired.root).await.unwrap();
+        assert!(bucket.is_lost(pack_under(root).await));
+    });
 }
