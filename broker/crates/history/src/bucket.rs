@@ -124,13 +124,13 @@ impl Bucket {
     }
 
     /// Whether an operator has accepted the loss of this pack.
-    pub fn is_lost(&self, object: ObjectRef) -> bool {
+    pub fn is_given_up(&self, object: ObjectRef) -> bool {
         object.bytes == GIVEN_UP_BYTES || self.lost.contains(&object.id.nonce)
     }
 
     /// Whether this failure to read an object is a loss that an operator has accepted.
     pub fn is_accepted(&self, object: ObjectRef, error: &BucketError) -> bool {
-        error.kind != BucketErrorKind::Unavailable && self.is_lost(object)
+        error.kind != BucketErrorKind::Unavailable && self.is_given_up(object)
     }
 
     pub fn counts(&self) -> BucketCounts {

@@ -64,7 +64,7 @@ pub async fn repack(
         }
 
         // The sizes of unreadable extents say nothing about the remains of their pack.
-        let has_lost_pack = table.packs.iter().any(|pack| bucket.is_lost(pack.object));
+        let has_lost_pack = table.packs.iter().any(|pack| bucket.is_given_up(pack.object));
         let is_erased =
             is_erasure && (has_lost_pack || may_have_deleted_bytes(&catalog, &table, starts));
         at += 1;
@@ -107,7 +107,7 @@ async fn rewrite(
         extents.retain(|(partition, _)| live.binary_search(partition).is_ok());
         let copy =
             |bytes: Bytes| entries(&bytes).for_each(|(header, entry)| builder.push(&header, entry));
-        if bucket.is_lost(pack.object) {
+        if bucket.is_given_up(pack.object) {
             // The pack may have been put back since its loss was accepted.
             let content = read_remains(&bucket, folder, pack.object.id).await?;
             extents.retain(|(partition, extent)| {

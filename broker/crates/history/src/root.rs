@@ -1,8 +1,6 @@
 //! Roots: the catalogs of a lane at one moment.
 
-use corelog_base::codec::{
-    DecodeError, Field, Reader, Writer, fields, read_optional, write_optional,
-};
+use corelog_base::codec::{DecodeError, Field, Reader, Writer, fields};
 use corelog_base::io::bucket::BucketError;
 use corelog_protocol::ids::{Offset, PartitionId};
 
@@ -30,23 +28,26 @@ pub struct Root {
     /// Catalogs that a repair has taken off the other lists. Until the renewal is complete, they may
     /// have the last copy of a batch that is corrupt on the disks.
     pub spare: Vec<CatalogRef>,
-    /// The root whose loss, or that of its catalogs, has left placeholders. It may be put back.
-    pub replaced: Option<ObjectRef>,
+    /// The roots whose loss, or that of their catalogs, has left placeholders. They may be put back.
+    pub replaced: Vec<ObjectRef>,
+    /// Intact batches that count as lost, since their outcome is. No sweep takes their packs.
+    pub withheld: Vec<PackOffsets>,
     /// Lost records that have expired before an operator has accepted their loss.
-    pub expired_losses: Vec<ExpiredLoss>,
+    pub expired_losses: Vec<PackOffsets>,
     /// A repair may have listed erased bytes again, so repacks work as for an erasure.
     pub owes_erasure: bool,
 }
 
+/// Some offsets in a pack that no catalog lists there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ExpiredLoss {
+pub struct PackOffsets {
     pub pack: ObjectRef,
     pub partition: PartitionId,
     pub first: Offset,
     pub next: Offset,
 }
 
-fields!(ExpiredLoss { pack, partition, first, next } if |loss| loss.first < loss.next);
+fields!(PackOffsets { pack, partition, first, next } if |loss| loss.first < loss.next);
 
 impl Field for Root {
     fn write(&self, writer: &mut Writer) {
@@ -57,7 +58,8 @@ impl Field for Root {
             writer.put(open);
             writer.put(&self.unreadable);
             writer.put(&self.spare);
-            write_optional(writer, &self.replaced);
+            writer.put(&self.replaced);
+            writer.put(&self.withheld);
             writer.put(&self.expired_losses);
             writer.put(&self.owes_erasure);
         }
@@ -74,7 +76,8 @@ impl Field for Root {
             root.open = Some(reader.get()?);
             root.unreadable = reader.get()?;
             root.spare = reader.get()?;
-            root.replaced = read_optional(reader)?;
+            root.replaced = reader.get()?;
+            root.withheld = reader.get()?;
             root.expired_losses = reader.get()?;
             root.owes_erasure = reader.get()?;
         }

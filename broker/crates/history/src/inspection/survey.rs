@@ -94,7 +94,7 @@ impl<'a> Survey<'a> {
             self.visit_catalog(&root, catalog, depth >= Depth::Backup).await?;
         }
         let mut noted = BTreeSet::new();
-        for loss in root.expired_losses.iter().filter(|loss| !bucket.is_lost(loss.pack)) {
+        for loss in root.expired_losses.iter().filter(|loss| !bucket.is_given_up(loss.pack)) {
             self.lost.add(loss.partition, loss.first..loss.next);
             let name = folder.name(loss.pack.id, ObjectKind::Pack);
             let error =
@@ -105,6 +105,7 @@ impl<'a> Survey<'a> {
                 defect.is_lost = true;
             }
         }
+        self.reached.extend(root.withheld.iter().map(|batches| batches.pack.id));
         self.is_reach_known &= root.spare.is_empty();
         Ok(())
     }
@@ -127,7 +128,7 @@ impl<'a> Survey<'a> {
         // An accepted loss counts only after a repair, which uploads the records that the disks have.
         let is_lost = |pack: &PackRef| root.unreadable.contains(&pack.object.id.nonce);
         let is_given_up = |pack: &PackRef| {
-            bucket.is_lost(pack.object) && (is_lost(pack) || controls.trusts_accepted.get())
+            bucket.is_given_up(pack.object) && (is_lost(pack) || controls.trusts_accepted.get())
         };
 
         // The pages are needed only to read the packs, and to name the records of a missing one.

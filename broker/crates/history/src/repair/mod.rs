@@ -23,6 +23,7 @@
 mod backup;
 mod outcomes;
 mod remains;
+mod returned;
 mod search;
 mod window;
 
@@ -38,7 +39,7 @@ use window::{Piece, Window};
 
 use crate::catalog::Part;
 use crate::damage::{Listing, confirmed};
-use crate::root::ExpiredLoss;
+use crate::root::PackOffsets;
 use crate::{
     Catalog, CatalogRef, Lineage, LogStarts, ObjectId, ObjectKind, ObjectRef, PackRef, Root, Table,
     Times, Upload, claim,
@@ -47,6 +48,7 @@ use crate::{
 /// The metadata forgets the oldest accepted packs. Beyond so many, the catalogs note the acceptance
 /// themselves, and drop the names of the packs.
 const NAMED_LOSSES_MAX: usize = 1_024;
+const REPLACED_ROOTS_MAX: usize = 8;
 const EXPIRED_LOSSES_MAX: usize = 65_536;
 
 /// The facts that a lane gives to its repair.
@@ -109,7 +111,9 @@ struct Run<'a> {
     given_up: PackRef,
     /// The packs that the previous repair could not make up for.
     known_losses: Vec<u64>,
-    expired_losses: Vec<ExpiredLoss>,
+    replaced_roots: Vec<ObjectRef>,
+    withheld: Vec<PackOffsets>,
+    expired_losses: Vec<PackOffsets>,
     has_lost_catalog: bool,
     /// The part of the new history that is complete. It grows towards older catalogs, since the
     /// outcome of a transaction lies behind its batches.
@@ -137,11 +141,6 @@ impl Repair {
             None => self.earlier_root(upload, &listing).await?,
         };
         self.suspects.extend(&root.unreadable);
-        let returned = Self::returned_root(upload, &root).await?;
-        if let Some(returned) = &returned {
-            self.suspects.extend(&returned.unreadable);
-            root.replaced = None;
-        }
 
         let mut run = Run {
             repair: &self,
@@ -151,6 +150,8 @@ impl Repair {
             given_up: PackRef::given_up(upload.next_id(), self.uploaded_end),
             known_losses: root.unreadable.clone(),
             expired_losses: std::mem::take(&mut root.expired_losses),
+            replaced_roots: root.replaced.clone(),
+            withheld: Vec::new(),
             has_lost_catalog: false,
             upload,
             history: Vec::new(),
@@ -158,11 +159,7 @@ impl Repair {
             unreadable: BTreeSet::new(),
         };
         let is_backup_intact = present.is_some() && run.is_backup_intact(&root).await?;
-        run.mend_history(
-            returned.as_ref().unwrap_or(&root),
-            present.is_none() || returned.is_some(),
-        )
-        .await?;
+        run.mend_history(&root, present.is_none()).await?;
         let has_other_packs = present.is_none() || run.history != root.history;
 
         root.spare.extend(run.rewind().await?);
@@ -172,14 +169,17 @@ impl Repair {
         }
         root.history = run.history;
         root.unreadable = run.unreadable.into_iter().collect();
-        let has_lost_index = present.is_none() || run.has_lost_catalog;
-        root.replaced = root
-            .replaced
-            .or(has_lost_index.then_some(self.root))
-            .filter(|_| !root.unreadable.is_empty());
+        if root.unreadable.is_empty() {
+            root.replaced.clear();
+        } else if present.is_none() || run.has_lost_catalog {
+            root.replaced.insert(0, self.root);
+            root.replaced.truncate(REPLACED_ROOTS_MAX);
+        }
+        root.withheld = run.withheld;
         root.expired_losses = run.expired_losses;
-        root.expired_losses
-            .retain(|loss| !bucket.is_lost(loss.pack) && !self.starts.is_deleted(loss.partition));
+        root.expired_losses.retain(|loss| {
+            !bucket.is_given_up(loss.pack) && !self.starts.is_deleted(loss.partition)
+        });
         claim::read(&bucket, self.generation).await?;
 
         let needs_renewal = !is_backup_intact || !run.rewound.is_empty();
@@ -200,21 +200,6 @@ impl Repair {
             }
         }
         Ok(Root::default())
-    }
-
-    /// The root that an earlier repair has replaced, if it and all its catalogs are readable by now.
-    async fn returned_root(
-        Upload { bucket, folder, .. }: &Upload,
-        present: &Root,
-    ) -> Result<Option<Root>, BucketError> {
-        let Some(replaced) = present.replaced else { return Ok(None) };
-        let Some(root) = Root::find(bucket, *folder, replaced.id).await? else { return Ok(None) };
-        for stored in &root.history {
-            if confirmed(async || Catalog::load(bucket, *folder, stored).await).await?.is_err() {
-                return Ok(None);
-            }
-        }
-        Ok(root.open.is_some().then_some(root))
     }
 
     /// The offset up to which an earlier root is right about each partition. Its catalogs lack the
@@ -290,6 +275,7 @@ impl Run<'_> {
             let has_suspects = catalog.packs().iter().any(|pack| self.is_suspect(pack));
             verdicts.push(if has_suspects { Verdict::HasSuspects } else { Verdict::Intact });
         }
+        // The uploads since an earlier root are rebuilt like one more lost catalog.
         if is_earlier {
             verdicts.push(Verdict::Lost);
         }
@@ -374,6 +360,11 @@ impl Run<'_> {
     async fn mend(&mut self, window: &mut Window, near: ObjectId) -> Result<(), BucketError> {
         let partitions = &self.repair.partitions;
         self.note_expired(window);
+        for root in &self.replaced_roots {
+            returned::fill(self.upload, window, *root).await?;
+        }
+
+        // Each step may find batches unreadable that lie below the log start, so each ends by dropping those.
         window.drop_dead(partitions);
         for pack in window.packs() {
             if self.is_suspect(&pack) {
@@ -385,11 +376,12 @@ impl Run<'_> {
         let before = window.clone();
         self.search.fill(self.upload, window, partitions, near).await?;
         let index = self.upload.index(self.repair.root);
-        outcomes::decide(&index, window, partitions, &self.history, &before).await?;
+        self.withheld
+            .extend(outcomes::decide(&index, window, partitions, &self.history, &before).await?);
         window.drop_dead(partitions);
         let bucket = &self.upload.bucket;
         if bucket.lost_count() > NAMED_LOSSES_MAX {
-            window.move_unreadable(|pack| bucket.is_lost(pack.object), self.given_up);
+            window.move_unreadable(|pack| bucket.is_given_up(pack.object), self.given_up);
         }
 
         for (partition, piece) in window.unreadable() {
@@ -414,7 +406,7 @@ impl Run<'_> {
                 extent.first < *log_start && self.known_losses.contains(&pack.object.id.nonce);
             if is_expired_loss && self.expired_losses.len() < EXPIRED_LOSSES_MAX {
                 let next = extent.next.min(*log_start);
-                self.expired_losses.push(ExpiredLoss {
+                self.expired_losses.push(PackOffsets {
                     pack: pack.object,
                     partition,
                     first: extent.first,

@@ -16,6 +16,7 @@ use super::Needed;
 use super::search::push_joined;
 use super::window::{Piece, PieceState, Window};
 use crate::damage::confirmed;
+use crate::root::PackOffsets;
 use crate::{CatalogRef, Extent, Index, IntactEntry, ObjectId, intact_entries, try_join_all};
 
 /// Partitions that are read side by side. Each holds one extent in memory.
@@ -39,17 +40,20 @@ struct Walk<'a> {
     partition: PartitionId,
     needed: &'a Needed,
     outcomes: Outcomes,
+    withheld: Vec<PackOffsets>,
 }
 
 /// Adds the aborted ranges of a window's undecided pieces, and withholds their batches without an
 /// outcome. `later`: the catalogs behind the window. `before`: the window before the search.
+/// Returns the extents that have withheld batches.
 pub async fn decide(
     index: &Index,
     window: &mut Window,
     partitions: &BTreeMap<PartitionId, Needed>,
     later: &[CatalogRef],
     before: &Window,
-) -> Result<(), BucketError> {
+) -> Result<Vec<PackOffsets>, BucketError> {
+    let mut withheld = Vec::new();
     let mut all: Vec<_> = window.pieces.iter_mut().collect();
     for group in all.chunks_mut(PARTITIONS_AT_ONCE) {
         let walks = group.iter_mut().map(|(partition, pieces)| {
@@ -58,16 +62,15 @@ pub async fn decide(
             aborted.extend(&needed.aborted);
 
             let outcomes = Outcomes { aborted, ..Outcomes::default() };
-            Walk { index, partition: **partition, needed, outcomes }.run(
-                pieces,
-                later,
-                &before.pieces[*partition],
-            )
+            Walk { index, partition: **partition, needed, outcomes, withheld: Vec::new() }
+                .run(pieces, later, before)
         });
-        let aborted = try_join_all(walks).await?;
-        window.aborted.extend(aborted);
+        for mut walk in try_join_all(walks).await? {
+            window.aborted.insert(walk.partition, walk.outcomes.aborted);
+            withheld.append(&mut walk.withheld);
+        }
     }
-    Ok(())
+    Ok(withheld)
 }
 
 impl Walk<'_> {
@@ -75,19 +78,27 @@ impl Walk<'_> {
         mut self,
         pieces: &mut Vec<Piece>,
         later: &[CatalogRef],
-        before: &[Piece],
-    ) -> Result<(PartitionId, Vec<AbortedRange>), BucketError> {
+        before: &Window,
+    ) -> Result<Self, BucketError> {
         for piece in pieces.iter() {
             self.visit(piece).await?;
         }
         self.read_on(later).await?;
 
-        let withheld = self.outcomes.withheld();
+        let partition = self.partition;
+        let mut withheld = self.outcomes.withheld();
+        for decided in before.decided.get(&partition).into_iter().flatten() {
+            withheld.retain(|offset| !decided.contains(offset));
+        }
+
+        let before = &before.pieces[&partition];
         for piece in std::mem::take(pieces) {
             if withheld.range(piece.extent.first..piece.extent.next).next().is_none() {
                 pieces.push(piece);
                 continue;
             }
+            let Extent { first, next, .. } = piece.extent;
+            self.withheld.push(PackOffsets { pack: piece.pack.object, partition, first, next });
             for entry in intact_entries(&self.read(&piece).await??) {
                 let extent = Extent {
                     position: piece.extent.position + entry.position,
@@ -102,7 +113,7 @@ impl Walk<'_> {
                 }
             }
         }
-        Ok((self.partition, self.outcomes.aborted))
+        Ok(self)
     }
 
     /// Whether only a marker can tell the outcome of a batch that was seen.

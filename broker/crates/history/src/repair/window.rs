@@ -19,6 +19,8 @@ pub struct Window {
     /// In the order of offsets. The cleaner has removed the offsets between two pieces.
     pub pieces: BTreeMap<PartitionId, Vec<Piece>>,
     pub aborted: AbortedRanges,
+    /// Unreadable offsets for which `aborted` is complete.
+    pub decided: BTreeMap<PartitionId, Vec<Range<Offset>>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -151,9 +153,12 @@ impl Window {
             .filter(|(_, piece)| is_in_pack(piece))
             .map(|(id, piece)| (id, *piece))
             .collect();
-        if own.iter().all(|(partition, piece)| {
-            piece.pack.has_extent(lane, *partition, &piece.extent, &content)
-        }) {
+        // A pack that is back after it was given up moves too, so that its next loss is a finding.
+        if !upload.bucket.is_given_up(pack.object)
+            && own.iter().all(|(partition, piece)| {
+                piece.pack.has_extent(lane, *partition, &piece.extent, &content)
+            })
+        {
             return Ok(());
         }
         self.pieces.values_mut().for_each(|pieces| pieces.retain(|piece| !is_in_pack(piece)));

@@ -90,6 +90,7 @@ pub async fn run(
             .and_modify(|listed| listed.history_end = listed.history_end.min(*end));
     }
     if needs_renewal {
+        // No restore point takes a backup of an earlier generation, so points wait for the renewal.
         image.backup.generation = generation - 1;
         image.begin_renewal(Renewal { position: Lsn(0), generation, erased: image.backup.erased });
     }

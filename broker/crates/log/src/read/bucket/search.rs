@@ -194,7 +194,7 @@ impl Question {
             && let Some(found) = index.find(self.partition, start, is_late).await?
         {
             let (extent, pack) = found.first();
-            if pack.end_lsn > from && !index.bucket().is_lost(pack.object) {
+            if pack.end_lsn > from && !index.bucket().is_given_up(pack.object) {
                 let bytes =
                     pack.read(index.bucket(), index.folder(), self.partition, extent).await?;
                 let batch = entries(&bytes).map(|(header, _)| header).find(|header| {

@@ -552,7 +552,7 @@ impl Load {
             let Some(found) = index.find(self.partition, end, |_| true).await? else { break };
             let (extent, pack) = found.first();
             let read = pack.read(bucket, index.folder(), self.partition, extent);
-            if !bucket.is_lost(pack.object)
+            if !bucket.is_given_up(pack.object)
                 || !read.await.is_err_and(|error| bucket.is_accepted(pack.object, &error))
             {
                 break;

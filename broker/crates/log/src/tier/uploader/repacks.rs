@@ -102,6 +102,11 @@ impl Repack {
         // upgrade has left unknown.
         let mut has_changed = repacked.has_changed;
         has_changed |= repacked.next.is_none() && std::mem::take(&mut root.owes_erasure);
+        // No catalog says which other topics these packs have, so an erasure takes them all.
+        let withheld_count = root.withheld.len();
+        root.withheld
+            .retain(|batches| !is_erasure && !starts.is_dead(batches.partition, batches.next));
+        has_changed |= root.withheld.len() < withheld_count;
         if may_list_times && let Some(previous) = image.root {
             has_changed |= evicted_times::fill_in(&mut image, &upload.index(previous)).await;
         }

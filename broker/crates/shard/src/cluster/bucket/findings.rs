@@ -27,6 +27,13 @@ impl Findings {
     pub fn condition(&mut self, run: &Run<'_, '_>, report: &Report) -> BucketCondition {
         let earlier = self.unconfirmed.take();
         if report.defects.is_empty() && !report.lacks_newest_point {
+            // Only a round takes packs that were put back off the lanes' lists of losses.
+            if run.defects().is_some_and(|known| known.round == 0) {
+                return BucketCondition::Defective(needing_repair(
+                    run,
+                    "the lost objects are back",
+                ));
+            }
             return of_earlier_points(run, report);
         }
 

@@ -15,9 +15,10 @@ use corelog_history::entries;
 use corelog_history::point::{self, PointId};
 use corelog_protocol::batch::BatchFlags;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
-    BucketOperate, DeleteRecords, OffsetSearch, OffsetsQuery, TopicCreate, TopicSettings,
+    BucketOperate, DeleteRecords, OffsetSearch, OffsetsQuery, TRANSACTIONS_TOPIC, TopicCreate,
+    TopicSettings, TransactionProducers,
 };
 use corelog_restore::{Mode, Request};
 use corelog_sim::bucket::SimBucket;
@@ -46,6 +47,7 @@ struct Original {
     /// The bucket before each write and deletion.
     moments: Vec<SimBucket>,
     now: Wall,
+    producer: ProducerId,
     values: Values,
     at_points: BTreeMap<PointId, Values>,
     local_starts: BTreeMap<PartitionId, Offset>,
@@ -61,7 +63,12 @@ fn read(scene: &mut Scene, partitions: impl IntoIterator<Item = PartitionId>) ->
     let mut values = Values::new();
     for partition in partitions {
         let start = scene.query(OffsetsQuery::bounds(partition)).log_start.0;
-        values.insert(partition, scene.read_from(scene.leader(partition), partition, start).values);
+        let mut found = scene.read_from(scene.leader(partition), partition, start).values;
+        // Compaction removes this value at any time. It must never come without its tombstone.
+        if found.iter().any(|value| value == "deleted key") {
+            found.retain(|value| value != "deleted key=value");
+        }
+        values.insert(partition, found);
     }
     values
 }
@@ -113,6 +120,7 @@ impl Original {
 
             match round {
                 0 => {
+                    scene.produce(table, "deleted key=value");
                     scene.delete_key(table, "deleted key");
                     scene
                         .call(
@@ -133,12 +141,13 @@ impl Original {
             }
         }
         scene.pass(MOMENT);
-        Self::of(scene, &partitions, moments.take(), at_points)
+        Self::of(scene, &partitions, producer.id, moments.take(), at_points)
     }
 
     fn of(
         mut scene: Scene,
         partitions: &[PartitionId],
+        producer: ProducerId,
         moments: Vec<SimBucket>,
         at_points: BTreeMap<PointId, Values>,
     ) -> Self {
@@ -163,6 +172,7 @@ impl Original {
             disks: [0, 1, 2].map(|broker| scene.cluster.back_up(broker)),
             bucket: scene.bucket(),
             now: scene.wall(),
+            producer,
             moments,
             at_points,
             local_starts,
@@ -200,9 +210,30 @@ impl Original {
         bucket
     }
 
+    fn has_all(&self, bucket: &SimBucket, kind: &str) -> bool {
+        self.bucket.names(kind).iter().all(|name| bucket.content(name) == self.bucket.content(name))
+    }
+
+    /// A finding must name no record that readers get, and none at all while every pack is intact.
+    fn assert_exact(&self, scene: &Scene, faults: &[Fault], finding: &str, found: &Values) {
+        assert!(
+            finding.is_empty() || !self.has_all(&self.damaged(faults), ".pack"),
+            "a false loss: {finding}"
+        );
+        for (header, entry) in self.batches.values() {
+            let mut values = found.get(&header.partition).into_iter().flatten();
+            let is_read = values.any(|value| contains(entry, value.as_bytes()));
+            assert!(
+                !is_read || !is_named(scene, finding, header),
+                "{header:?} is readable: {finding}"
+            );
+        }
+    }
+
     /// Whether a pack has this batch, and all that tells the outcome of its transaction.
     fn is_intact_in(&self, bucket: &SimBucket, batch: &EntryHeader) -> bool {
         let packs = packs(bucket);
+        let has_index = self.has_all(bucket, ".catalog") && self.has_all(bucket, ".root");
         let later = self
             .batches
             .range((batch.partition, batch.base_offset)..(batch.partition, Offset(u64::MAX)));
@@ -211,7 +242,7 @@ impl Original {
                 return false;
             }
             let flags = BatchFlags::of(&entry[ENTRY_HEADER_BYTES..]);
-            if flags.is_control() || header == batch && !flags.is_transactional() {
+            if flags.is_control() || header == batch && (has_index || !flags.is_transactional()) {
                 break;
             }
         }
@@ -230,7 +261,7 @@ impl Original {
                 let (header, _) = self
                     .batches
                     .values()
-                    .find(|(_, entry)| contains(entry, value.as_bytes()))
+                    .rfind(|(_, entry)| contains(entry, value.as_bytes()))
                     .expect(&value);
                 assert!(
                     !self.is_intact_in(&self.damaged(faults), header),
@@ -255,6 +286,7 @@ impl Original {
 
         let finding = follow_advice(&mut scene);
         let found = self.read_and_go_on(&mut scene);
+        self.assert_exact(&scene, faults, &finding, &found);
         let missing = self.missing(faults, &self.values, &found);
         for batch in &missing {
             assert!(
@@ -263,12 +295,6 @@ impl Original {
             );
             assert!(is_named(&scene, &finding, batch), "{batch:?} is not in: {finding}");
         }
-        let has_all_packs = self
-            .bucket
-            .names(".pack")
-            .iter()
-            .all(|name| self.damaged(faults).content(name) == self.bucket.content(name));
-        assert!(!has_all_packs || finding.is_empty(), "a false loss: {finding}");
         missing.len()
     }
 
@@ -288,8 +314,21 @@ impl Original {
         let mut scene = Scene { cluster, partitions: Default::default() };
         scene.pass(Nanos::from_secs(2));
 
+        // Without its coordinator's records a transaction stays open, and health advises an abort.
+        let journals = restored.metadata.topic(TRANSACTIONS_TOPIC).unwrap();
+        let mut lost = restored.defects.iter().flat_map(|defect| &defect.offsets);
+        if lost.any(|(partition, _)| journals.index_of(*partition).is_some()) {
+            for &partition in self.values.keys() {
+                scene
+                    .call(partition, &TransactionProducers { partition, abort: self.producer })
+                    .unwrap();
+                scene.pass(MOMENT);
+            }
+        }
+
         let finding = follow_advice(&mut scene);
         let found = self.read_and_go_on(&mut scene);
+        self.assert_exact(&scene, faults, &finding, &found);
         let missing = self.missing(faults, &self.at_points[&restored.point], &found);
         for batch in &missing {
             let mut lost = restored.defects.iter().flat_map(|defect| &defect.offsets);
@@ -301,18 +340,25 @@ impl Original {
         missing.len()
     }
 
-    /// The newest point that is readable, and whose lanes have their states and roots.
+    /// The newest point that is readable, and whose lanes have their states. Only all packs make up for a root.
     fn newest_whole_point(&self, bucket: &SimBucket) -> Option<PointId> {
+        let needs_roots = !self.has_all(bucket, ".pack");
         self.at_points.keys().copied().rfind(|id| {
             let Ok(point) = bucket.run(self.now, async |link| point::read(&link, *id).await) else {
                 return false;
             };
-            point.lanes.iter().flat_map(|lane| [lane.root, lane.state]).all(|object| {
-                let name = bucket.names(&format!("{:016x}", object.id.nonce)).pop();
-                name.is_some_and(|name| {
-                    self.moments.iter().any(|moment| moment.content(&name) == bucket.content(&name))
+            point
+                .lanes
+                .iter()
+                .flat_map(|lane| [lane.state].into_iter().chain(needs_roots.then_some(lane.root)))
+                .all(|object| {
+                    let name = bucket.names(&format!("{:016x}", object.id.nonce)).pop();
+                    name.is_some_and(|name| {
+                        self.moments
+                            .iter()
+                            .any(|moment| moment.content(&name) == bucket.content(&name))
+                    })
                 })
-            })
         })
     }
 
@@ -321,11 +367,16 @@ impl Original {
         let partitions = || self.values.keys().copied();
         let found = read(scene, partitions());
 
+        let mut extended = found.clone();
+        for (partition, values) in &mut extended {
+            scene.produce(*partition, "new=value");
+            values.push("new=value".into());
+        }
         scene.administer(&attachment());
         scene.checkpoint();
         assert!(scene.verify().may_evict());
-        assert_eq!(read(scene, partitions()), found);
-        assert_eq!(read(&mut scene.drill(), partitions()), found);
+        assert_eq!(read(scene, partitions()), extended);
+        assert_eq!(read(&mut scene.drill(), partitions()), extended);
         found
     }
 
@@ -347,6 +398,7 @@ impl Original {
         }
         println!("{run_count} runs, {lossy_count} of them with a named loss");
         assert!(failed.is_empty(), "{failed:#?}");
+        assert!(lossy_count > 0);
     }
 }
 

@@ -490,6 +490,33 @@ fn large_loss_stays_accepted_when_the_metadata_has_forgotten_its_packs() {
             Upload::new(bucket.without(&accepted), folder, root.id.number + 1, Random::new(1));
         let repaired = repair.run(&mut upload).await.unwrap().unwrap();
         let root = upload.put_root(&repaired.root).await.unwrap();
-        assert!(bucket.is_lost(pack_under(root).await));
+        assert!(bucket.is_given_up(pack_under(root).await));
     });
+}
+
+#[test]
+fn batch_without_its_marker_is_never_swept_and_returns_with_its_catalog() {
+    for is_put_back in [false, true] {
+        let mut scene = Scene::with_bucket();
+        let partition = scene.partitions[1];
+        let mut producer = scene.producer();
+        scene.write(&mut producer, partition, "committed");
+        scene.checkpoint();
+        scene.commit(&mut producer);
+        scene.assert_settled(partition, &["committed"]);
+        scene.upload(partition, "beside the marker");
+        scene.evict_all();
+
+        scene.lose(&scene.objects_with("beside the marker"));
+        let versions = scene.bucket().snapshot();
+        scene.lose_all(".catalog");
+        assert!(scene.loss().contains("offsets 0 to 2 "));
+        if is_put_back {
+            scene.bucket().put_back(&versions);
+            assert!(scene.loss().contains("offsets 1 to 2 "));
+        }
+        scene.accept_loss();
+        scene.assert_kept(partition, if is_put_back { &["committed"] } else { &[] }, 1);
+        assert_ne!(scene.objects_with("committed"), []);
+    }
 }
