@@ -265,7 +265,7 @@ impl PackBuilder {
     }
 
     /// The offset behind a partition's last batch.
-    pub(crate) fn end_of(&self, partition: PartitionId) -> Option<Offset> {
+    pub fn end_of(&self, partition: PartitionId) -> Option<Offset> {
         Some(self.extents.get(&partition)?.last()?.offsets.end)
     }
 

@@ -115,6 +115,7 @@ fn repair_of(folder: LaneFolder, root: ObjectRef, partition: PartitionId) -> Rep
         local_start: Offset(2),
         history_end: Offset(4),
         compacted_end: Offset(4),
+        gaps: Vec::new(),
         aborted: Vec::new(),
         aborted_from: Offset(4),
         latest: Times::NONE,

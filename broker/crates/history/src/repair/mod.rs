@@ -28,6 +28,7 @@ mod search;
 mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 pub use backup::{find_copies, rebuild_backup};
 use corelog_base::io::bucket::BucketError;
@@ -74,6 +75,8 @@ pub struct Needed {
     pub history_end: Offset,
     /// The cleaner has removed no batch from this offset on.
     pub compacted_end: Offset,
+    /// Offsets between two packs that the cleaner has removed, ascending.
+    pub gaps: Vec<Range<Offset>>,
     /// The lane's aborted ranges. It has all whose marker is not below `aborted_from`.
     pub aborted: Vec<AbortedRange>,
     pub aborted_from: Offset,
@@ -339,7 +342,7 @@ impl Run<'_> {
             let end = following
                 .as_ref()
                 .map_or(needed.history_end, |catalog| catalog.start_of(*partition));
-            window.add_unknown(*partition, start..end, self.placeholder, needed.latest);
+            window.add_unknown(*partition, start..end, self.placeholder, needed);
         }
 
         let near = next.and(replaced.first()).map_or(self.repair.root.id, |lost| lost.object.id);

@@ -128,6 +128,10 @@ impl Walk<'_> {
             return Ok(());
         }
 
+        // The history had the batches in front of a known gap, so the cleaner has kept their abort markers.
+        if self.needed.gaps.contains(&(self.outcomes.next..piece.extent.first)) {
+            self.outcomes.pass_gap(piece.extent.first);
+        }
         match self.read(piece).await? {
             Ok(bytes) => {
                 for entry in intact_entries(&bytes) {
@@ -227,12 +231,17 @@ impl Outcomes {
         unknown.map(|(_, offset)| *offset).collect()
     }
 
+    /// Goes on to this offset, over a gap that had no abort marker of an open batch.
+    fn pass_gap(&mut self, end: Offset) {
+        if end > self.next {
+            self.gap_end = end;
+            self.next = end;
+        }
+    }
+
     /// As [`Self::on_batch`], for a series of packs that lacks no abort marker.
     pub fn on_batch_of_backup(&mut self, entry: &IntactEntry<'_>, pack: ObjectId) {
-        if entry.header.base_offset > self.next {
-            self.gap_end = entry.header.base_offset;
-            self.next = self.gap_end;
-        }
+        self.pass_gap(entry.header.base_offset);
         self.on_batch(entry, pack, true);
     }
 

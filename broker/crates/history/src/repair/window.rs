@@ -89,19 +89,22 @@ impl Window {
         pieces.insert(at, piece);
     }
 
-    /// Adds those of these offsets that lie behind the partition's last piece.
+    /// Adds those of these offsets that lie behind the partition's last piece, and in no known gap.
     pub fn add_unknown(
         &mut self,
         partition: PartitionId,
         offsets: Range<Offset>,
         placeholder: PackRef,
-        latest: Times,
+        needed: &Needed,
     ) {
         let pieces = self.pieces.entry(partition).or_default();
-        let start = pieces.last().map_or(offsets.start, |last| last.extent.next);
-        if start < offsets.end {
-            pieces.push(Piece::unknown(start..offsets.end, placeholder, latest));
+        let mut start = pieces.last().map_or(offsets.start, |last| last.extent.next);
+        let unknown = Piece::unknown(offsets.clone(), placeholder, needed.latest);
+        for gap in &needed.gaps {
+            pieces.extend(unknown.unreadable_part(start..gap.start.min(offsets.end)));
+            start = start.max(gap.end);
         }
+        pieces.extend(unknown.unreadable_part(start..offsets.end));
     }
 
     pub fn all(&self) -> impl Iterator<Item = (PartitionId, &Piece)> {

@@ -10,6 +10,7 @@
 //! order to remove all bytes of deleted topics.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use corelog_base::codec::{
     DecodeError, Reader, Writer, fields, read_offset, read_optional, write_optional,
@@ -27,6 +28,10 @@ const PARTITION_BYTES: usize = 52;
 const SKIP_BYTES: usize = 16;
 /// Behind the image, this id is followed by the skipped numbers. No partition has it.
 const SKIPPED_MARK: PartitionId = PartitionId(u32::MAX);
+/// The same for each gap.
+const GAP_MARK: PartitionId = PartitionId(u32::MAX - 1);
+const GAP_BYTES: usize = 24;
+const GAPS_MAX: usize = 4_096;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TierImage {
@@ -45,6 +50,9 @@ pub struct TierImage {
     pub partitions: BTreeMap<PartitionId, TierPartition>,
     /// Empty before cluster version 4.
     pub skipped: SkippedNumbers,
+    /// Offsets between two packs of the history that the cleaner has removed before their upload: each
+    /// partition and first offset, with the next offset. A repair would otherwise take them for a lost pack.
+    pub gaps: BTreeMap<(PartitionId, Offset), Offset>,
 }
 
 /// The backup in the root.
@@ -104,7 +112,8 @@ fields!(TierImage {
     renewal(read_optional, write_optional),
     history_bytes,
     partitions(read_partitions, write_partitions),
-    skipped(read_later, write_later)
+    skipped(read_later, write_later),
+    gaps(read_later, write_later)
 } if |image| image.uploaded_end.0 <= POSITION_MAX && image.number() < POSITION_MAX);
 
 type ByPartition = BTreeMap<PartitionId, TierPartition>;
@@ -144,6 +153,17 @@ impl TierImage {
         self.partitions.get(&partition).copied().unwrap_or_default()
     }
 
+    pub fn add_gap(&mut self, partition: PartitionId, offsets: Range<Offset>) {
+        if !offsets.is_empty() && self.gaps.len() < GAPS_MAX {
+            self.gaps.insert((partition, offsets.start), offsets.end);
+        }
+    }
+
+    pub fn gaps_of(&self, partition: PartitionId) -> Vec<Range<Offset>> {
+        let gaps = self.gaps.range((partition, Offset(0))..(partition, Offset(u64::MAX)));
+        gaps.map(|((_, first), next)| *first..*next).collect()
+    }
+
     pub fn begin_renewal(&mut self, renewal: Renewal) {
         self.renewal = Some(renewal);
         for listed in self.partitions.values_mut() {
@@ -152,7 +172,10 @@ impl TierImage {
     }
 
     pub(super) fn bytes_bound(&self) -> usize {
-        FIXED_BYTES + PARTITION_BYTES * self.partitions.len() + SKIP_BYTES * self.skipped.0.len()
+        FIXED_BYTES
+            + PARTITION_BYTES * self.partitions.len()
+            + SKIP_BYTES * self.skipped.0.len()
+            + GAP_BYTES * self.gaps.len()
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -167,6 +190,10 @@ impl TierImage {
             writer.put(&SKIPPED_MARK);
             writer.put(&self.skipped.0);
         }
+        for (start, next) in &self.gaps {
+            writer.put(&GAP_MARK);
+            writer.put(&(*start, *next));
+        }
         writer.finish()
     }
 
@@ -175,6 +202,7 @@ impl TierImage {
         let mut image: Self = reader.get()?;
         while !reader.is_at_end() {
             match reader.get()? {
+                GAP_MARK => _ = image.gaps.insert(reader.get()?, reader.get()?),
                 SKIPPED_MARK => image.skipped.0 = reader.get()?,
                 id => {
                     image.partitions.get_mut(&id).ok_or(DecodeError)?.evicted_times =

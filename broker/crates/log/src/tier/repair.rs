@@ -40,6 +40,7 @@ pub fn plan(
             local_start: listed.local_start,
             history_end: listed.history_end,
             compacted_end,
+            gaps: image.gaps_of(partition.id),
             aborted: log
                 .tail
                 .transactions

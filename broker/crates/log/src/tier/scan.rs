@@ -316,7 +316,7 @@ impl Scan {
                 }
 
                 self.position = header.next_lsn().min(self.end);
-                if !self.add(cx.partitions, &header, entry, keeps_all) {
+                if !self.add(cx, &header, entry, keeps_all) {
                     continue;
                 }
                 if self.is_renewal() || cx.io.now.wall.0.saturating_sub(header.append_time) > OLD_MS
@@ -395,7 +395,7 @@ impl Scan {
                 Corrupt::UpTo(_) => has_tombstones(header),
             };
             if is_usable {
-                self.add(cx.partitions, header, entry, false);
+                self.add(cx, header, entry, false);
                 self.position = header.next_lsn();
             }
         }
@@ -410,12 +410,23 @@ impl Scan {
     /// Puts an entry into its pack. Returns false if the bucket does not need it.
     fn add(
         &mut self,
-        partitions: &Partitions,
+        cx: &ReadContext<'_, '_>,
         header: &EntryHeader,
         entry: &[u8],
         keeps_all: bool,
     ) -> bool {
-        let Some(destination) = self.choose(partitions, header, keeps_all) else { return false };
+        let partition = header.partition;
+        let history_end = self.image.partition(partition).history_end;
+        let Some(destination) = self.choose(cx.partitions, header, keeps_all) else { return false };
+
+        let follows_gap = destination == Destination::History
+            && header.base_offset > history_end
+            && header.base_offset.0 <= cx.tail.upkeep.compacted_end(partition);
+        let may_repair = cx.common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
+        if follows_gap && may_repair && self.history.open.end_of(partition).is_none() {
+            self.image.add_gap(partition, history_end..header.base_offset);
+        }
+
         self.packs(destination).open.push(header, entry);
         self.first_offsets.entry(header.partition).or_insert(header.base_offset);
         true

@@ -473,6 +473,7 @@ fn large_loss_stays_accepted_when_the_metadata_has_forgotten_its_packs() {
             local_start: Offset(1),
             history_end: Offset(1),
             compacted_end: Offset(0),
+            gaps: Vec::new(),
             aborted: Vec::new(),
             aborted_from: Offset(1),
             latest: Times::NONE,
@@ -519,4 +520,19 @@ fn batch_without_its_marker_is_never_swept_and_returns_with_its_catalog() {
         scene.assert_kept(partition, if is_put_back { &["committed"] } else { &[] }, 1);
         assert_ne!(scene.objects_with("committed"), []);
     }
+}
+
+#[test]
+fn offsets_that_compaction_has_removed_in_front_of_a_pack_are_no_loss() {
+    let (mut scene, partition) = compacted();
+    scene.produce(partition, "k=new");
+    scene.pass(Nanos::from_secs(120));
+    assert!(!scene.is_on_a_disk("k=old"));
+    scene.configure("cleanup.policy", "delete");
+    scene.evict_all();
+    scene.assert_kept(partition, &["other=kept", "k=new"], 0);
+    assert_eq!(scene.objects_with("k=old"), []);
+
+    scene.lose_all(".catalog");
+    scene.assert_kept(partition, &["other=kept", "k=new"], 0);
 }
