@@ -132,6 +132,10 @@ impl World {
             return;
         };
 
+        // A verification that ends at the missing claim has read nothing.
+        if record.is_emptied() {
+            damage.unverified = Some(commits.expired.state().version());
+        }
         if record.inspections.verified_at > version && record.may_evict() {
             self.counts.one("damaged buckets verified");
             damage.unverified = None;
