@@ -13,7 +13,7 @@ use corelog_admin::http::Handler;
 use corelog_admin::topic::AlterTopic;
 use corelog_admin::{OPERATIONS, Operation, Session};
 use corelog_broker::LocalCluster;
-use corelog_broker::config::Listen;
+use corelog_broker::config::{Listen, PoolSettings};
 use serde_json::{Value, json};
 
 use crate::support::{PATIENCE, Ran, command, feed, small_broker};
@@ -27,7 +27,16 @@ struct Host {
 
 impl Host {
     fn start() -> Option<Self> {
+        Self::with_pools(Vec::new())
+    }
+
+    /// Each pool has one shard.
+    fn with_pools(pools: Vec<PoolSettings>) -> Option<Self> {
         let (directory, mut config) = small_broker()?;
+        config.shards += pools.len();
+        config.cores = corelog_testhost::cores(config.shards);
+        config.runtime.share_cores = true;
+        config.pools = pools;
         config.admin.listen = Listen::At("127.0.0.1:0".parse().unwrap());
         let cluster = LocalCluster::start_secure(directory.path(), 1, &config).unwrap();
         let profile = cluster.admin_profile().unwrap();
@@ -113,7 +122,7 @@ impl Host {
 
 #[test]
 fn every_report_has_the_same_json_on_the_command_line_and_over_http() {
-    let Some(host) = Host::start() else { return };
+    let Some(host) = Host::with_pools(vec![PoolSettings::new("fast", 1)]) else { return };
     let mut producer = host.transactional();
     let mut transaction = producer.begin();
     transaction.send(&Record::to("other").value("x")).unwrap().flush_blocking().unwrap();
