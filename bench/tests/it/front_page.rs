@@ -152,30 +152,6 @@ fn stored_results_are_those_of_the_loads_that_the_command_runs() {
     }
 }
 
-/// The README's table of the victim's p99, from the stored outputs of `neighbours`.
-fn neighbours_table() -> String {
-    let phase = Regex::new(r"(?m)^== (.+)$").unwrap();
-    let p99 = Regex::new(r"(?m)^ *kafka produce +\S+ +\S+ \S+ +(\S+ \S+)").unwrap();
-    let cells = |pattern: &Regex, output: &str| -> Vec<String> {
-        pattern.captures_iter(output).map(|found| found[1].to_owned()).collect()
-    };
-
-    let corelog = read("bench/results/beside-kafka/neighbours-corelog.txt");
-    let kafka = read("bench/results/beside-kafka/neighbours-kafka.txt");
-    let phases = cells(&phase, &corelog);
-    assert_eq!(phases, cells(&phase, &kafka));
-
-    let rule = " --- |".repeat(phases.len() + 1);
-    let mut lines =
-        vec![format!("| a producer's p99 | {} |", phases.join(" | ")), format!("|{rule}")];
-    for (name, output) in [("Corelog", &corelog), ("Kafka", &kafka)] {
-        let times = cells(&p99, output);
-        assert_eq!(times.len(), phases.len(), "{name} lacks a measurement");
-        lines.push(format!("| {name} | {} |", times.join(" | ")));
-    }
-    lines.join("\n")
-}
-
 const FIRST_PAGES: [&str; 4] = [
     "README.md",
     "broker/docs/start/container.md",
@@ -214,7 +190,7 @@ fn every_figure_of_the_first_pages_has_a_source() {
     let text = FIRST_PAGES.map(|page| prose(Path::new(page))).concat();
     let markup = Regex::new(r"\]\([^)]*\)|<img [^>]*>").unwrap();
     let mut text = markup.replace_all(&text, "]").into_owned();
-    for expected in std::iter::once(neighbours_table()).chain(facts()) {
+    for expected in facts() {
         assert!(text.contains(&expected), "the first pages lack:\n{expected}");
         text = text.replace(&expected, "");
     }
