@@ -55,7 +55,7 @@ pub struct Arguments {
     /// Describes that Kafka in the report, as in "Kafka 4.4.0 on three hosts"
     #[arg(long, value_name = "TEXT", requires = "kafka")]
     kafka_label: Option<String>,
-    /// Address of a Redis to compare with. It keeps the streams of the run
+    /// Address of a Redis to compare with
     #[arg(long, value_name = "HOST:PORT")]
     redis: Option<String>,
     /// Also measure this machine's floor in each round: a bare loop under the same load

@@ -2,8 +2,8 @@
 //! everything that came in while the last one was answered.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -25,6 +25,8 @@ pub struct Redis {
     client: Client,
     version: String,
     ack: String,
+    /// The streams of the run. Redis creates each with its first record.
+    streams: Mutex<Vec<String>>,
 }
 
 impl Redis {
@@ -35,7 +37,7 @@ impl Redis {
         let version = info.lines().find_map(|line| line.strip_prefix("redis_version:"));
         let version = version.unwrap_or("unknown").trim().to_owned();
         let ack = durability(&mut connection)?;
-        Ok(Self { client, version, ack })
+        Ok(Self { client, version, ack, streams: Mutex::default() })
     }
 }
 
@@ -69,6 +71,19 @@ impl Driver for Redis {
             plan.retention_bytes.or(plan.retention_ms).is_none(),
             "`topics` has a retention, and the driver for Redis trims no streams"
         );
+        let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        for topic in 0..plan.count {
+            streams.extend((0..plan.partitions).map(|partition| plan.stream(topic, partition)));
+        }
+        Ok(())
+    }
+
+    fn delete_topics(&self) -> Result<()> {
+        let mut connection = self.client.get_connection()?;
+        let streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        for names in streams.chunks(PIPELINE_MAX) {
+            redis::cmd("DEL").arg(names).exec(&mut connection)?;
+        }
         Ok(())
     }
 
