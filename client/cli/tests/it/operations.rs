@@ -136,6 +136,14 @@ fn every_report_has_the_same_json_on_the_command_line_and_over_http() {
             "group/describe" | "group/lag" => ("group=g", " g"),
             "transaction/describe" => ("id=x", " x"),
             "transaction/producers" => ("topic=other&partition=0", " --topic other --partition 0"),
+            // The bucket comes this late, since its status has ages that keep changing.
+            "bucket/topics" => {
+                let bucket = host.directory.path().join("bucket");
+                std::fs::create_dir(&bucket).unwrap();
+                host.json(&format!("bucket attach file://{} --yes", bucket.display()));
+                host.json("bucket checkpoint");
+                ("", "")
+            }
             // Each request has a connection of its own, so only the names can be compared.
             "clients/list" | "clients/accounts" => {
                 let line = if name == "clients/list" { "clients" } else { "clients --accounts" };
