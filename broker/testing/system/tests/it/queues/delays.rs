@@ -17,8 +17,6 @@ use crate::support::{corelogd, in_folder, scaled};
 const MILLIS: u64 = 1_000_000;
 /// Allowed growth of the broker's memory: a window of 32 MiB, buffers of the log, and slack of the allocator.
 const GROWTH_BYTES_MAX: u64 = 100_000_000;
-/// The index of due times comes on top: 24 bytes for each job, and up to an eighth of unused room.
-const INDEX_BYTES_PER_JOB: u64 = 27;
 
 #[test]
 fn delayed_jobs_come_in_order_and_take_bounded_memory() -> Result<()> {
@@ -92,7 +90,6 @@ fn receive(
     let mut bounds = Bounds::default();
     bounds.at_most("delayed records that came early", early, 0, |it| it.to_string());
     bounds.at_most("delayed records out of order", misplaced, 0, |it| it.to_string());
-    let growth_max = GROWTH_BYTES_MAX + count * INDEX_BYTES_PER_JOB;
-    bounds.at_most("growth of the broker's memory", peak - before, growth_max, megabytes);
+    bounds.at_most("growth of the broker's memory", peak - before, GROWTH_BYTES_MAX, megabytes);
     bounds.require()
 }
