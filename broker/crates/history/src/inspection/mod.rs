@@ -212,7 +212,7 @@ impl Inspection {
         Ok(report)
     }
 
-    /// Without the claim, this broker sees another place or an error page, and all would seem lost.
+    /// Reads the claim. If it is missing, the broker may see a wrong folder or an error page, where all objects seem lost.
     async fn read_claim(&self) -> Result<Claim, BucketError> {
         confirmed(async || claim::read(&self.bucket, self.claim.generation).await).await?
     }

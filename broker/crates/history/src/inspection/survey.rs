@@ -18,7 +18,7 @@ use crate::{
 /// Partitions that a defect names.
 const DEFECT_PARTITIONS_MAX: usize = 16;
 
-/// The objects that a visit reads, besides roots, tables and suspects. It looks up the others.
+/// The objects that a visit reads, besides roots, tables and suspects. Other objects need only be in the folder's listing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Depth {
     Index,

@@ -131,7 +131,7 @@ impl Repair {
     /// # Errors
     /// The bucket fails, or lacks the cluster's claim.
     pub async fn run(mut self, upload: &mut Upload) -> Result<Option<Repaired>, BucketError> {
-        // Without the claim, this broker sees another place or an error page, where every object seems lost.
+        // A missing claim may mean a wrong folder or an error page, where all objects seem lost.
         let bucket = upload.bucket.clone();
         claim::read(&bucket, self.generation).await?;
 
