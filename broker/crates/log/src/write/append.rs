@@ -217,7 +217,8 @@ impl Appender<'_> {
             is_lost: false,
         });
         self.partitions.add_bytes(at, bytes as u64);
-        commit.partition_ends.push(PartitionEnd { at, next });
+        let is_state = self.partitions.list[at as usize].holds_state;
+        commit.partition_ends.push(PartitionEnd { at, next, is_state });
 
         if self.common.config.replicated {
             // A marker makes a whole transaction readable, so it ends every long poll.

@@ -3,7 +3,7 @@
 //! limit counts the capacity of the slots, not the bytes in them.
 //!
 //! The shard may lend the cache idle memory. Durable commits beyond the limit then stay as *surplus*, until the shard
-//! evicts them.
+//! evicts them. The surplus begins with a commit that has records for consumers.
 
 use std::collections::VecDeque;
 
@@ -23,6 +23,8 @@ pub struct PartitionEnd {
     /// Index of the partition in the log's list.
     pub at: u32,
     pub next: Offset,
+    /// The batch is state of groups or queues, which no consumer reads.
+    pub is_state: bool,
 }
 
 /// A commit in the cache, which holds a reference to its slot.
@@ -42,6 +44,13 @@ pub struct CachedCommit {
     pub sequence: u64,
     pub written_at: Monotonic,
     pub durable: bool,
+}
+
+impl CachedCommit {
+    /// Whether a consumer may want one of its batches.
+    pub fn has_records(&self) -> bool {
+        self.partition_ends.iter().any(|end| !end.is_state)
+    }
 }
 
 #[derive(Debug, Default)]

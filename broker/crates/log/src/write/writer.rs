@@ -318,9 +318,13 @@ impl Writer {
             self.delay_padding(common, io.now.monotonic);
         }
 
-        if !common.config.keeps_cache_surplus {
-            self.evict(io.memory, partitions, |bytes, _| bytes > common.config.tail_cache_bytes);
-        }
+        // Surplus serves consumers that are behind. A busy queue would otherwise keep a block for
+        // each lease and each answer of the last seconds.
+        let config = &common.config;
+        self.evict(io.memory, partitions, |bytes, oldest| {
+            let stays_as_surplus = config.keeps_cache_surplus && oldest.has_records();
+            bytes > config.tail_cache_bytes && !stays_as_surplus
+        });
     }
 
     /// Removes the oldest commits from the tail cache, as [`TailCache::evict_if`] does.

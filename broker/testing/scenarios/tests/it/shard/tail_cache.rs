@@ -3,6 +3,7 @@
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::{QueueConfigure, QueueFetch, QueueFetchReply, QueueSettings};
 
 use super::data::{fetch_of, records};
 use super::world::{Client, World, batch};
@@ -102,6 +103,33 @@ fn surplus_leaves_when_it_is_old() {
 
     broker.world.pass(Nanos::from_secs(7));
     assert!(broker.used_bytes() <= 3 * MIB);
+}
+
+#[test]
+fn leases_of_a_queue_do_not_stay_as_surplus() {
+    let mut broker = Broker::start(true);
+    let partition = broker.partitions[0];
+    let settings = Some(QueueSettings::default());
+    let create = QueueConfigure { partition, queue: "q".into(), settings, ..Default::default() };
+    broker.world.commit(broker.client, partition, &batch("job", 1_000));
+    broker.world.call(broker.client, 1, &create);
+    broker.world.pass(Nanos::from_secs(7));
+    let before = broker.used_bytes();
+
+    // Each lease is a commit of one block, so these take 4 MiB.
+    let lease = QueueFetch {
+        partition,
+        queue: "q".into(),
+        worker: 1,
+        records_max: 1,
+        ..Default::default()
+    };
+    for _ in 0..1_000 {
+        let reply = broker.world.call(broker.client, 1, &lease);
+        assert_eq!(QueueFetchReply::decode(&reply.control).unwrap().records.len(), 1);
+        broker.world.pass(Nanos::from_millis(1));
+    }
+    assert!(broker.used_bytes() <= before + MIB);
 }
 
 #[test]
