@@ -3,6 +3,7 @@
 use bytesize::ByteSize;
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
+use corelog_protocol::message::CleanupPolicy;
 
 use super::Condition;
 use super::holds::Symptom;
@@ -213,9 +214,15 @@ fn add_lost_records(round: &mut Round<'_>, partition: PartitionId, first: Offset
     );
     let has_bucket = round.facts.view.state().bucket().is_some();
     let places = if has_bucket { "disks and the bucket" } else { "disks" };
+    let ending = if topic.settings.cleanup.policy == CleanupPolicy::Compact {
+        "compaction never removes these offsets: produce the current value of every key again, and \
+         only then remove them with `corelog topic trim`"
+    } else {
+        "this ends when retention or `corelog topic trim` removes these offsets"
+    };
     let advice = format!(
-        "check the {places}, and move consumers on to offset {}; this ends when retention or \
-         `corelog topic trim` removes these offsets, but a trim also deletes the intact records before them",
+        "check the {places}, and move consumers on to offset {}; {ending}, but a trim also deletes \
+         the intact records before them",
         last.0.saturating_add(1)
     );
     round.add(Condition::DataLost, format!("{name}/{index}"), summary, &advice);

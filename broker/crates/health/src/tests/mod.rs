@@ -11,7 +11,7 @@ use corelog_controller::boot::boot_command;
 use corelog_controller::view::View;
 use corelog_controller::{BrokerRecord, Command, State, TopicSettings};
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset};
-use corelog_protocol::message::{HealingState, HealingStatus};
+use corelog_protocol::message::{CleanupPolicy, HealingState, HealingStatus};
 use corelog_protocol::pool::Pool;
 
 use super::observation::{ClusterFacts, Follower, Observation};
@@ -401,6 +401,22 @@ fn hung_disk_of_a_single_broker_is_a_finding() {
         vec![Fault::FollowerBehind { lane: LaneId(1), broker: BrokerId(1), entries: 1 }];
     assert_eq!(rig.after(1), "replica_behind");
     assert!(rig.evaluator.reply().findings[0].summary.contains("for its disk to flush"));
+}
+
+#[test]
+fn advice_for_a_loss_in_a_compacted_topic_saves_the_keys_before_the_trim() {
+    let mut rig = Rig::new(3, 3);
+    let mut settings = TopicSettings::unlimited(1);
+    settings.cleanup.policy = CleanupPolicy::Compact;
+    let mut state = rig.facts.view.state().clone();
+    state.apply(&state.topic_create("prices", settings).unwrap());
+    let (partition, _) = state.topic("prices").unwrap().partitions().next().unwrap();
+    rig.facts.view = Arc::new(View::new(rig.facts.me, state, 0, Vec::new()));
+
+    let lost = Fault::RecordsLost { partition, first: Offset(3), last: Offset(4) };
+    rig.reports[0].faults = vec![lost];
+    assert_eq!(rig.after(1), "data_lost");
+    assert!(rig.evaluator.reply().findings[0].advice.contains("every key again"));
 }
 
 #[test]
