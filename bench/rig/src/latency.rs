@@ -5,7 +5,10 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// A histogram up to a minute, with three digits.
+/// One day. A histogram counts longer times as this one.
+pub const NANOS_MAX: u64 = 24 * 3_600 * 1_000_000_000;
+
+/// A histogram up to [`NANOS_MAX`], with three digits.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "Counts", into = "Counts")]
 pub struct Latencies {
@@ -65,8 +68,8 @@ impl Quantiles {
 
 impl Default for Latencies {
     fn default() -> Self {
-        let minute = Duration::from_secs(60).as_nanos() as u64;
-        let histogram = Histogram::new_with_bounds(1, minute, 3).expect("the bounds are in order");
+        let histogram =
+            Histogram::new_with_bounds(1, NANOS_MAX, 3).expect("the bounds are in order");
         Self { histogram }
     }
 }
@@ -143,6 +146,13 @@ mod tests {
         assert!((499_000..=501_000).contains(&summary.p50), "{summary:?}");
         assert!((989_000..=991_000).contains(&summary.p99), "{summary:?}");
         assert!((999_000..=1_001_000).contains(&summary.max), "{summary:?}");
+    }
+
+    #[test]
+    fn lag_of_hours_keeps_its_length() {
+        let mut latencies = Latencies::default();
+        latencies.record(Duration::from_secs(7_200));
+        assert_eq!(latencies.summary().max / 60_000_000_000, 120);
     }
 
     #[test]

@@ -6,6 +6,8 @@ use std::ops::Range;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
+use crate::latency::NANOS_MAX;
+
 #[derive(Serialize, Deserialize)]
 pub struct Series {
     length: u64,
@@ -93,8 +95,7 @@ impl Interval {
 }
 
 fn histogram() -> Histogram<u64> {
-    let minute = 60_000_000_000;
-    Histogram::new_with_bounds(1_000, minute, 2).expect("the bounds are in order")
+    Histogram::new_with_bounds(1_000, NANOS_MAX, 2).expect("the bounds are in order")
 }
 
 mod stored {
