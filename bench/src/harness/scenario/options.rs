@@ -133,6 +133,11 @@ impl LoadOptions {
             let lines = str::from_utf8(&scenario.payload).map_or(1, |text| text.lines().count());
             scenario.records.bytes = (scenario.payload.len() / lines).max(HEAD_BYTES);
         }
+        ensure!(
+            self.payload.is_none() || scenario.records.bytes > HEAD_BYTES,
+            "the first {HEAD_BYTES} bytes of a value identify it, which leaves none for --payload: \
+             give a larger --size"
+        );
 
         // The texts of a named scenario describe another load.
         scenario.title = title(&scenario, &pace(&scenario.schedule));
@@ -157,6 +162,9 @@ impl LoadOptions {
             .extend(self.client.iter().map(|(name, value)| (name.clone(), value.as_str().into())));
         replace(&mut records.threads, self.threads);
         records.producers = records.producers.max(records.threads);
+        if records.connections > 0 {
+            records.connections = records.connections.max(records.threads);
+        }
         replace(&mut records.producers, self.producers);
         replace(&mut records.keys, self.keys);
         replace(&mut records.level, self.durability);
