@@ -7,6 +7,7 @@ use corelog_rig::report::thousands;
 
 use super::chart::{WIDTH, figure, key_of, label};
 use crate::harness::outcome::Stages;
+use crate::harness::text::OUTSIDE;
 
 const ROW: f64 = 40.0;
 
@@ -41,6 +42,6 @@ pub fn render(stages: &[Stages]) -> String {
     let names = stages.first().map_or(&[][..], |of| &of.stages);
     let key = names.iter().enumerate().filter(|(color, _)| used(*color));
     let key = key_of(key.map(|(color, stage)| (color, &*stage.name)));
-    let note = "Reported by the broker with each acknowledgment; outside: client, network, and the wait until a busy or frozen broker reads its socket.";
-    figure("Stages of service time, by core", note, height, &svg, &key)
+    let note = format!("Reported by the broker with each acknowledgment. {OUTSIDE}");
+    figure("Stages of service time, by core", &note, height, &svg, &key)
 }
