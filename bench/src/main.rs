@@ -1,5 +1,10 @@
 //! Measures Corelog and proves that it works. `corelog-bench help` lists the commands.
 
+// Ctrl-C also ends a `tee` behind the bench. The standard macros would then panic at the closed pipe,
+// before the result is stored and the topics are deleted.
+#[macro_use(eprintln, print, println)]
+extern crate anstream;
+
 mod demo;
 mod floor;
 mod harness;

@@ -139,8 +139,8 @@ impl Ratio {
         })
     }
 
-    /// A side is worse if the difference exceeds the threshold, and the whole interval half of it.
-    /// `threshold`: 0.05 is 5 %.
+    /// A side is worse if the difference exceeds `threshold`, and its whole interval exceeds half
+    /// of that. With 0.05, a ratio of times must be above 1.05, and its low end above 1.025.
     pub fn verdict(self, figure: Figure, threshold: f64, is_disturbed: bool) -> Verdict {
         let threshold = if is_disturbed { threshold.max(DISTURBED_THRESHOLD) } else { threshold };
         let cost = if figure == Figure::Throughput { self.inverse() } else { self };

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use corelog_rig::results::Samples;
 use corelog_rig::scenario::Payload;
 use corelog_rig::schedule::Plan;
@@ -65,6 +65,7 @@ impl Stored {
 
     pub fn read(folder: &Path) -> Result<Self> {
         let mut outcome = Outcome::read(folder)?;
+        ensure!(!outcome.is_interrupted, "{} was interrupted: measure it again", folder.display());
         scenario::load_files(&mut outcome.scenario, |file| Ok(fs::read(folder.join(file))?))
             .with_context(|| folder.display().to_string())?;
 

@@ -118,7 +118,7 @@ impl Gate {
         let mut checks: Vec<_> =
             self.objectives.iter().map(|objective| objective.judge(outcome, response)).collect();
 
-        // A planted fault may cost some records their answers, unless the run is a gate.
+        // A scenario with faults may have refused or unanswered records, unless it has an objective.
         let failed = outcome.verdict.refused + outcome.verdict.open;
         if failed > 0 && (outcome.scenario.faults.is_empty() || !checks.is_empty()) {
             let finding =
@@ -130,21 +130,26 @@ impl Gate {
 }
 
 impl Objective {
+    /// With fewer samples, none lies beyond the quantile.
+    pub fn samples_min(self) -> u64 {
+        (1.0 / (1.0 - self.quantile)).round() as u64
+    }
+
     fn judge(self, outcome: &Outcome, response: &Latencies) -> Check {
         let reached = response.at(self.quantile);
         let missed = format!("{self} is missed with {}", show(reached));
 
-        // The longest stop of the machine can be part of any response time.
+        // A disturbed machine may double a response time, and add its longest stall to it.
         let machine = &outcome.conditions;
         let may_be_the_machine =
             outcome.is_disturbed && reached < 2 * self.nanos + machine.jitter_max_ns;
 
         if reached < self.nanos && outcome.figures.unsent == 0 {
-            let needed = (1.0 / (1.0 - self.quantile)).round();
-            if (response.count() as f64) < needed {
+            let needed = self.samples_min();
+            if response.count() < needed {
                 let finding = format!(
                     "{self} needs at least {} records after the warm-up",
-                    thousands(needed)
+                    thousands(needed as f64)
                 );
                 return Check::new(Status::Unknown, &finding);
             }

@@ -85,6 +85,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         folders.iter().map(|folder| Stored::read(folder)).collect::<Result<Vec<_>>>()?;
     check_parts(folders, &parts)?;
 
+    // The parts' objectives are not applied to the sum. Without a new objective, a part that has
+    // not passed must keep the sum from passing.
     let has_failed =
         |part: &Stored| part.outcome.checks.iter().any(|check| check.status != Status::Passed);
     let failed_part =

@@ -198,6 +198,7 @@ fn run_once(
         !target.is_running() || scenario.faults.is_empty(),
         "`faults` need brokers that this command starts: those of --broker or --profile cannot be stopped"
     );
+    // Refuse a start in the past before any time is spent on the floor.
     together.start_at.map(corelog_rig::run::time_until).transpose()?;
 
     let mut session = Session::start(target, &scenario)?;
@@ -211,7 +212,7 @@ fn run_once(
             return Err(Interrupted).context("there are no figures before the end of the warm-up");
         }
         notes.push(format!(
-            "Interrupted after {seconds:.1} of {} s. The figures are those of that time.",
+            "Interrupted after {seconds:.1} of {} s. The figures are those of the records sent until then.",
             scenario.seconds
         ));
         scenario.seconds = seconds;

@@ -32,6 +32,9 @@ pub struct Outcome {
     /// First line of every report: whether the machine disturbed the run, and how.
     pub first_line: String,
     pub is_disturbed: bool,
+    /// Ctrl-C has ended the run. Its overdue records were never sent, so the slowest times may be missing.
+    #[serde(default)]
+    pub is_interrupted: bool,
     pub is_open_loop: bool,
     pub scenario: Scenario,
     pub about: About,
@@ -228,6 +231,7 @@ impl Outcome {
             format: FORMAT,
             first_line: first_line(scenario, &machine),
             is_disturbed: is_disturbed(scenario, &machine),
+            is_interrupted: measured.interrupted_at_seconds.is_some(),
             is_open_loop,
             scenario: scenario.clone(),
             about: measured.about.clone(),
@@ -271,6 +275,7 @@ impl Outcome {
             self.first_line = other.first_line;
             self.conditions = other.conditions;
         }
+        self.conditions.jitter_max_ns = own.jitter_max_ns.max(other.conditions.jitter_max_ns);
         self.conditions.bench_percent = own.bench_percent.max(other.conditions.bench_percent);
         self.conditions.busiest_thread_percent =
             own.busiest_thread_percent.max(other.conditions.busiest_thread_percent);

@@ -61,7 +61,7 @@ pub struct Trial {
     pub acknowledged: f64,
     pub p50: u64,
     pub p99: u64,
-    /// The objective's quantile.
+    /// Response time at the objective's quantile, in ns.
     pub reached: u64,
     pub meets: bool,
     /// The broker did not keep up, whatever the latencies.
@@ -77,7 +77,7 @@ pub struct Trial {
 struct Report<'a> {
     objective: String,
     best_per_second: Option<f64>,
-    /// Why the result is a limit of the machine, and not of the broker.
+    /// Why the result is a limit of the machine or the bench, and not of the broker.
     machine_to_blame: Option<&'a str>,
     trials: &'a [Trial],
     at_the_best: Option<&'a Outcome>,
@@ -146,6 +146,11 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     if is_interrupted {
         conclusion += "\nThe search was interrupted, so higher rates may meet it too.";
     }
+    let needed = arguments.objective.samples_min();
+    let has_too_few = outcome.as_ref().is_some_and(|best| best.figures.due < needed);
+    if has_too_few {
+        conclusion += &format!("\nUNKNOWN: a trial needs {needed} records: raise --duration.");
+    }
     let mut table =
         Table::new("offered/s | acknowledged/s | p50 | p99 | objective's | meets it | machine");
     trials.iter().for_each(|trial| table.row(row(trial, arguments.objective)));
@@ -160,7 +165,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         println!("FAILED: records were lost, duplicated, reordered or changed in a trial.");
     }
     ensure!(!is_interrupted, Interrupted);
-    if found.is_none() && is_clean && blame.is_some() {
+    let is_machine_to_blame = found.is_none() && blame.is_some();
+    if is_clean && (is_machine_to_blame || has_too_few) {
         return Ok(Status::Unknown);
     }
     Ok(Status::passed_if(found.is_some() && is_clean))
@@ -192,14 +198,18 @@ fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Obje
     let totals = &measured.samples.totals;
     let acknowledged = measured.per_second(scenario);
     let reached = totals.response.at(objective.quantile);
-    let fell_behind = totals.unsent > 0 || totals.failed > 0 || acknowledged < offered * 0.97;
+
+    // Random arrivals can stay below the offered rate. The margin is for the records in flight at the end.
+    let due = totals.due as f64 / (scenario.seconds - scenario.warm_up_seconds);
+    let fell_behind =
+        totals.unsent > 0 || !measured.is_all_acknowledged() || acknowledged < due * 0.97;
     Trial {
         offered,
         acknowledged,
         p50: totals.response.at(0.5),
         p99: totals.response.at(0.99),
         reached,
-        meets: reached <= objective.nanos && !fell_behind,
+        meets: reached < objective.nanos && !fell_behind,
         fell_behind,
         steal_percent: measured.conditions.steal_percent,
         disturbance: measured.conditions.disturbance(&scenario.bounds),
@@ -221,7 +231,7 @@ fn blame(trials: &[Trial], objective: Objective, floor: &[(f64, u64)]) -> Option
         ));
     }
     let &(_, bare) = floor.iter().rfind(|(quantile, _)| *quantile <= objective.quantile + 1e-9)?;
-    (bare > objective.nanos && trials.iter().all(|trial| !trial.meets)).then(|| {
+    (bare >= objective.nanos && trials.iter().all(|trial| !trial.meets)).then(|| {
         format!(
             "The machine is to blame: the bare loop without a broker misses the \
              objective too, with {}.",

@@ -119,7 +119,10 @@ fn interrupt_run(driver: &str, address: fn(&Broker) -> String) {
         "run --rate 100 --duration 5m --warm-up 0s --driver {driver} --broker {}",
         address(&broker)
     );
-    let mut run = measuring(&words(&line), &folder.path().join("out")).spawn().unwrap();
+    let out = folder.path().join("out");
+    let (tee, pipe) = std::io::pipe().unwrap();
+    let mut command = measuring(&words(&line), &out);
+    let mut run = command.stdout(pipe.try_clone().unwrap()).stderr(pipe).spawn().unwrap();
 
     let has_load = |topic: &String| {
         admin.offsets(topic, 0, Position::End).is_ok_and(|offsets| offsets.committed_end.0 > 10)
@@ -129,6 +132,8 @@ fn interrupt_run(driver: &str, address: fn(&Broker) -> String) {
         std::thread::sleep(Duration::from_millis(50));
     }
 
+    // Ctrl-C ends all programs of a pipeline.
+    drop(tee);
     kill_process(Pid::from_child(&run), Signal::INT).unwrap();
     assert_eq!(run.wait().unwrap().code(), Some(130));
     assert_eq!(bench_topics(&admin), [""; 0]);
@@ -137,6 +142,10 @@ fn interrupt_run(driver: &str, address: fn(&Broker) -> String) {
     assert!(result["figures"]["response"]["count"].as_u64() > Some(10));
     assert_eq!(result["verdict"]["is_clean"], true);
     assert!(result["notes"][0].as_str().unwrap().starts_with("Interrupted after"));
+
+    let compared = bench(&["compare"]).args([&out, &out]).output().unwrap();
+    assert_eq!(compared.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&compared.stderr).contains("was interrupted"), "{compared:?}");
 }
 
 #[test]

@@ -25,9 +25,9 @@ pub struct Machine {
     pub busy_percent: f64,
     /// Processor time of other programs. Unknown for brokers that the bench did not start.
     pub others_percent: Option<f64>,
-    /// Processor time of the bench, of the cores that it may use.
+    /// Processor time of the bench, as a share of the cores that it may use.
     pub bench_percent: f64,
-    /// Processor time of the bench's busiest thread, of one core. 0 if the senders spin.
+    /// Processor time of the bench's busiest thread, as a share of one core. 0 if senders spin.
     pub busiest_thread_percent: f64,
     pub load: f64,
     pub jitter_p99_ns: u64,

@@ -391,6 +391,12 @@ impl Measured {
         self.checked.is_clean() && self.further_readers().all(CatchUp::is_clean)
     }
 
+    /// Whether no record was refused, or left without an answer.
+    pub fn is_all_acknowledged(&self) -> bool {
+        let counts = self.checked.total();
+        counts.refused + counts.unknown == 0
+    }
+
     /// Acknowledged records.
     pub fn per_second(&self, scenario: &Scenario) -> f64 {
         self.samples.totals.acknowledged as f64 / self.samples.seconds_of(scenario)
@@ -431,7 +437,9 @@ pub fn measure(
                 let watching = scope.spawn(|| {
                     let machine = Machine::watch(run, broker_seconds);
                     if interrupt.is_raised() {
-                        eprintln!("Verifying the records so far. Another Ctrl-C quits at once.");
+                        anstream::eprintln!(
+                            "Verifying the records so far. Another Ctrl-C quits at once."
+                        );
                     }
                     Ok((machine, interrupt.is_raised().then(|| run.now() as f64 / 1e9)))
                 });

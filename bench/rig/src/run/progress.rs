@@ -63,7 +63,11 @@ impl<'a> Meter<'a> {
         let (failed, anomalies) = (results.totals.failed, results.history.anomalies_found());
         line += &format!("  errors {failed}  anomalies {anomalies}");
         if self.bar.is_hidden() {
-            eprintln!("{:>5.0} of {:.0} s  {line}", now as f64 / 1e9, self.scenario.seconds);
+            anstream::eprintln!(
+                "{:>5.0} of {:.0} s  {line}",
+                now as f64 / 1e9,
+                self.scenario.seconds
+            );
         }
         self.bar.set_position(now / 1_000_000);
         self.bar.set_message(line);

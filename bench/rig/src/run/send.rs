@@ -138,7 +138,9 @@ impl<'a> Sender<'a> {
             let due = next.unwrap_or(first);
             let until = due.saturating_sub(spin);
             if burst == 0 && clock.now() < until {
-                clock.sleep_until(until);
+                // A long pause of the schedule must not delay Ctrl-C.
+                clock.sleep_until(until.min(now + POLL.as_nanos() as u64));
+                continue;
             }
             while burst == 0 && spin > 0 && clock.now() < due {
                 std::hint::spin_loop();
@@ -179,7 +181,7 @@ impl<'a> Sender<'a> {
         let Stream { topic, keys, level } = self.run.streams[stream as usize];
         let id = RecordId { stream, sequence };
         let key = self.run.content.write(id, scenario.records.bytes, &mut self.value);
-        // Where a command waits for each partition, each must get records all the time.
+        // The caller of an endless run may wait for each partition, so each must get records.
         let is_spread = keys == 0 && scenario.seconds.is_infinite();
         let partition =
             is_spread.then(|| (sequence % u64::from(scenario.topics.partitions)) as u32);

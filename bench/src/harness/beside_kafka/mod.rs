@@ -184,7 +184,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             let partitions = scenario.topics.count * scenario.topics.partitions;
             std::thread::sleep(DELETION_TIME.max(DELETION_TIME_PER_PARTITION * partitions));
             rustix::fs::sync();
-            result.is_verified &= measured.is_clean() && measured.samples.totals.failed == 0;
+            result.is_verified &= measured.is_clean() && measured.is_all_acknowledged();
             if round > 0 {
                 result.rounds.push(Round::of(scenario, &measured));
             }

@@ -107,5 +107,8 @@ impl Point {
 }
 
 fn is_same_load(a: &Scenario, b: &Scenario) -> bool {
-    a.records == b.records && a.topics == b.topics && a.broker == b.broker
+    a.records == b.records
+        && a.topics == b.topics
+        && a.broker == b.broker
+        && a.neighbour == b.neighbour
 }

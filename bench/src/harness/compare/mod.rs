@@ -76,9 +76,11 @@ struct Sides {
     noise: Noise,
 }
 
-/// The shares by which equal brokers differ, for example by the place of their files on the disk.
+/// The default thresholds: the shares by which equal brokers differ, for example by the place of
+/// their files on the disk.
 #[derive(Clone, Copy)]
 struct Noise {
+    /// For the median and the throughput.
     typical: f64,
     tail: f64,
 }
@@ -161,7 +163,10 @@ impl Report {
         let figures = if arguments.by.is_empty() { &usual[..] } else { &arguments.by };
         let lines: Vec<_> =
             figures.iter().filter_map(|figure| figure.judge(&sides, arguments.threshold)).collect();
-        let lacks_figures = lines.len() < arguments.by.len().max(1);
+
+        // Of the usual figures, a closed loop has only its throughput.
+        let needed = if arguments.by.is_empty() && !sides.is_open_loop { 1 } else { figures.len() };
+        let lacks_figures = lines.len() < needed;
         let least = if lacks_figures { Verdict::Unknown } else { Verdict::Same };
         let verdict = lines.iter().map(|line| line.verdict).fold(least, Verdict::max);
 

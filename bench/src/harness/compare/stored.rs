@@ -26,7 +26,13 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
         Some(folder) => read(folder)?,
         None => {
             check_target(&a.outcome, &arguments.target)?;
+            ensure!(
+                a.outcome.floor.is_some(),
+                "{} is the sum of several benches: repeat and merge them, and name both folders",
+                arguments.a
+            );
             let scenario = a.outcome.scenario.clone();
+            scenario.check()?;
             run_once(
                 scenario,
                 &arguments.target,
@@ -60,10 +66,9 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
         notes,
         quiet: quiet(disturbed_count, outcomes.len()),
         is_disturbed: disturbed_count > 0,
-        is_clean: outcomes.iter().all(|run| {
-            run.is_clean()
-                && (run.verdict.refused + run.verdict.open == 0 || !run.scenario.faults.is_empty())
-        }),
+        is_clean: outcomes
+            .iter()
+            .all(|run| run.is_clean() && run.verdict.refused + run.verdict.open == 0),
         is_bench_saturated: outcomes.iter().any(|run| run.conditions.bench_limit().is_some()),
         is_interrupted: false,
         is_open_loop: a.is_open_loop,

@@ -188,7 +188,7 @@ impl Side {
             ensure!(bytes > 0, "--step: stdin was closed");
         }
         let measured = self.session.measure(&self.scenario)?;
-        self.is_clean &= measured.is_clean() && measured.samples.totals.failed == 0;
+        self.is_clean &= measured.is_clean() && measured.is_all_acknowledged();
         Ok(measured)
     }
 
