@@ -1,5 +1,8 @@
 //! Judges each sealed segment by itself: may it be dropped, may it be rewritten, and is that worth
 //! it now? `plan` then chooses among the segments that are due.
+//!
+//! *Superseded* records are those that compaction may remove. If they are *strict*, they must leave
+//! the disk even if that frees little space. A *cut* is this lane's end in a restore point.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;

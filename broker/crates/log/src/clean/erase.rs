@@ -3,6 +3,8 @@
 //! A segment is *tainted* if it has batches of a deleted partition, or if it may be a reused file with old bytes behind its
 //! commits. The cleaner rewrites tainted segments into new files, and no file is reused meanwhile. A rewritten segment is
 //! recognized after a restart, so an interrupted erasure goes on.
+//!
+//! A segment's *sequence* is its file number. A *spare* is an old file that is kept for reuse.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};

@@ -1,5 +1,8 @@
 //! Lays out a rewritten segment: the surviving entries in large commits, gap entries for the LSNs between them, and the
 //! index. Knows nothing of files.
+//!
+//! A *survivor* is an entry that the rewrite keeps. A *slot* is a buffer of the shard's memory
+//! pool.
 
 use std::collections::VecDeque;
 

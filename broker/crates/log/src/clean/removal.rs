@@ -5,6 +5,9 @@
 //! [sync the folder] ─┬─ close ─ remove ───┬─ sync the folder
 //!                    └─ rename to `.new` ─┘
 //! ```
+//!
+//! A *spare* is a file that is kept for reuse. A segment is *void* if its entries were truncated or
+//! replaced, but its file still exists.
 
 use std::collections::VecDeque;
 

@@ -5,6 +5,9 @@
 //! ```
 //! The first pass verifies the entries and finds the size of the new file. The second pass copies the survivors. The
 //! rename is the one atomic step: before it a start removes the new file, after it the other files of the run.
+//!
+//! A *run* is a series of neighboring segments, and a *survivor* is an entry of it that is still
+//! needed. Gaps replace the other entries. The *pace* pauses the work while producers use the lane.
 
 use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;

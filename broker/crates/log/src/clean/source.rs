@@ -2,6 +2,9 @@
 //!
 //! A rewrite reads in two *passes*. The first one searches the old segments for survivors, and the
 //! second one reads only where it has found some. `fate` has the rules for a single entry.
+//!
+//! A *survivor* is an entry that the rewrite keeps. To *thin* a batch is to remove the records that
+//! compaction has found to be no longer needed (the *superseded* ones).
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};

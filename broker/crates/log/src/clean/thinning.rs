@@ -2,6 +2,9 @@
 //!
 //! A rewrite stops in front of such a batch, and offloads copies of all such batches in its read. When the results are
 //! there, it repeats the read. So it holds no buffer of the pool meanwhile.
+//!
+//! To *thin* a batch is to encode it again without its *superseded* records: those that compaction
+//! has found to be no longer needed.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

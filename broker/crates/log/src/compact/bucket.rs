@@ -1,4 +1,8 @@
 //! Keeps compaction from getting ahead of the uploads to the bucket.
+//!
+//! The bucket has two sets of batches. The *history* has those that may leave the disks, and the
+//! *backup* serves only a restore. A *renewal* replaces the backup with a new one. A *purge*
+//! removes deleted values and aborted records from all replicas.
 
 use std::sync::Arc;
 

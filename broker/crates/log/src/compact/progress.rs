@@ -3,6 +3,11 @@
 //!
 //! A round is first *scanned*: its superseded records are known. It is *purged* when the cleaner
 //! has removed all of them from this disk.
+//!
+//! A *round* compacts the partition up to an offset that the leader has chosen, its *point*. A
+//! *strict* round forces the rewrites, however little they free. A record is *superseded* if it may
+//! go: a later one has its key, its transaction is aborted, or it is a queue's finished job. The
+//! *least* and *greatest lag* are Kafka's `min.compaction.lag.ms` and `max.compaction.lag.ms`.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{Lsn, PartitionId};

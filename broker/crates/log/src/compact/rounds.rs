@@ -16,6 +16,12 @@
 //! records. Their markers stay until then, since clients end a range at its marker. A lane that is
 //! crowded with ranges purges early, even in partitions that are not compacted. Such a purge uses
 //! the state `Purging` as well.
+//!
+//! A partition's *point* is the offset up to which replicas may compact it. In a *round*, the
+//! leader moves the point, and each replica scans and cleans up to it. A *strict* round forces the
+//! rewrites, however little they free. A *purge* is a strict round whose end on all replicas the
+//! leader awaits. The *least* and *greatest lag* are Kafka's `min.compaction.lag.ms` and
+//! `max.compaction.lag.ms`.
 
 use std::collections::BTreeSet;
 

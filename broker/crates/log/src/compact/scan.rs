@@ -9,6 +9,11 @@
 //! An incomplete list is safe: the scan then only keeps more records.
 //!
 //! Each step does a bounded amount of work, so a large batch may take several steps.
+//!
+//! The *point* is the offset up to which the leader allows compaction. A record is *superseded* if
+//! the cleaner may remove it. If the keys do not fit the memory, the scan takes several *passes*.
+//! The *least lag* is Kafka's `min.compaction.lag.ms`. A *purge* is a compaction that all replicas
+//! must complete before tombstones or aborted ranges may go.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

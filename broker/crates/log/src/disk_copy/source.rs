@@ -81,7 +81,9 @@ impl Original<'_> {
     pub fn final_manifest(&self, config: &LogConfig) -> Manifest {
         let mut manifest =
             self.manifest.next_content(config, self.segments, self.tail, self.replica);
-        // Without a promise in the manifest, the missing vote is not reported as a loss.
+        // This does not take the promise back. The vote file is not copied, so the replica obeys no
+        // leader until it has promised the lane's current epoch, which is at least as high (see the
+        // shard's `lost_vote.rs`). A promise here would make it report the missing vote as a loss.
         manifest.promised = Epoch(0);
         manifest
     }

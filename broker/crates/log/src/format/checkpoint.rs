@@ -4,6 +4,10 @@
 //! `crc u32 | version u32 | rkyv image`. The CRC is verified first, then bytecheck validates the image.
 //! Version 6 has a length u32 and the lane's transactions in front of the image. Version 7 has another length and the
 //! owners behind the transactions. Version 8 has a third length and the state of the bucket.
+//!
+//! An *image* is state as plain data for encoding. An *owner* is the account that has created a
+//! producer's state or a transaction. A value is *possible* if it lies in the range that a broker
+//! writes: a checksum does not stop forged bytes.
 
 use std::sync::Arc;
 

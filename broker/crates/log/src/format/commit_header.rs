@@ -1,4 +1,7 @@
 //! The header of a commit: 64 bytes at the start of a block.
+//!
+//! The *nonce* is a random number for each use of a segment file. A *local* entry, such as padding,
+//! concerns only this replica's files.
 
 use corelog_protocol::checksum::Crc;
 use corelog_protocol::ids::Lsn;

@@ -6,6 +6,10 @@
 //!
 //! The points lie in the [`pages`]. A footer of another version counts as missing, so recovery walks
 //! its segment. Release 0.4.0 still writes version 3 in the metadata lane.
+//!
+//! A *point* is an item of the index, and covers some neighboring batches of one partition. The
+//! *nonce* is a random number that tells this use of the file from earlier ones. *Bytecheck* is the
+//! validator of the serialization crate `rkyv`.
 
 use corelog_protocol::checksum::crc32c;
 use rkyv::util::AlignedVec;

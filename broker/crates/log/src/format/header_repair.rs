@@ -3,6 +3,9 @@
 //!
 //! The CRC32C of 60 bytes has a Hamming distance of 6, so no two valid headers are two bits apart, and a corrected
 //! header is the original. Only bytes that already match the expected values, except for one bit, are tried.
+//!
+//! The *nonce* is a random number for each use of a segment file, which every commit header
+//! repeats.
 
 use corelog_protocol::batch::BATCH_FORMAT;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, ENTRY_MAGIC, ENTRY_VERSION, EntryHeader};

@@ -4,6 +4,9 @@
 //! ```text
 //! page = point … point | number of the page u32 | CRC32C u32
 //! ```
+//!
+//! A *footer* is a sealed segment's index on disk. A *point* is an item of that index, and covers
+//! some neighboring batches of one partition.
 
 use std::borrow::Cow;
 

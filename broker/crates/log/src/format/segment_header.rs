@@ -1,5 +1,8 @@
 //! The segment header, stored twice in the first two blocks. It is written while the segment is being prepared, so that
 //! a roll need not wait for it. So it does not contain the first LSN, which the first commit has.
+//!
+//! A segment's *sequence* is its file number. *Void* entries are truncated, but still in their
+//! file.
 
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::checksum::crc32c;

@@ -1,4 +1,7 @@
 //! Reads from the tail cache: no disk, and no copy of a written commit.
+//!
+//! The *tail cache* keeps the latest commits in memory. To *hand out* a piece of a buffer gives the
+//! caller a reference to that buffer, which the caller must release.
 
 use std::ops::Range;
 

@@ -1,5 +1,6 @@
 //! Walks through one segment for a read, from entry to entry and from piece to piece. The cursor verifies every entry
-//! and collects those that a [`Selection`] wants: `partition` selects the batches of one partition, `lane` all entries.
+//! and collects those that a [`Selection`] wants: `partition.rs` selects the batches of one
+//! partition, `entries.rs` all entries.
 //!
 //! Behind a damaged header the cursor continues with the next readable commit.
 

@@ -1,5 +1,8 @@
 //! Selects all entries of the lane, in the order of LSNs and without a gap, for followers, repairs and the scrub. Local
 //! entries between them are included, and the follower skips them.
+//!
+//! A *local* entry is one that a replica writes only for itself, and uses up no LSN. The *scrub*
+//! reads stored entries in the background to find corruption.
 
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::Lsn;

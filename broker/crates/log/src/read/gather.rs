@@ -3,6 +3,10 @@
 //! ```text
 //! load the missing index pages ─ plan ─ read the blocks, and sieve them ─ answer
 //! ```
+//!
+//! A *want* names the offsets to read of one partition. The *sieve* copies the wanted batches out
+//! of the blocks. They go to a single reader, or to a *load*, which keeps them in a cache for
+//! fetches: the *shelf*. An *extent* is a range of bytes whose position the reader knows already.
 
 use std::collections::VecDeque;
 use std::ops::Range;

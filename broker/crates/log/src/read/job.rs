@@ -2,6 +2,8 @@
 //! searches by time, and reports damage.
 //!
 //! A walk finds its start in the index, orders the pieces of the file, and ends with its answer.
+//!
+//! A `Job` is one walk, and `at` is its index in `Reads::jobs`.
 
 use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::limits::BLOCK_BYTES;

@@ -1,5 +1,10 @@
 //! A *load* brings the next batches of one consumer from the disk to the shelf. It makes one gather after another, in the
 //! order of the lane, and goes on after its fetch is answered. `loads.rs` decides on its size, and gives it turns.
+//!
+//! A *gather* reads one segment, with a *want* (a range of offsets) for each partition. The *shelf*
+//! caches the batches, and a partition's *stock* is those from the consumer's next offset on. A
+//! partition is *full* when its stock is at its limit. A *miss* is an offset that the fetch must
+//! read by itself.
 
 use corelog_protocol::ids::{Offset, PartitionId};
 

@@ -2,6 +2,10 @@
 //!
 //! A fetch that has found nothing gets a small load, which ends soon. If its consumer reads on, the next fetches are *read
 //! ahead*. So the disk works while the consumer receives its records, or works on them.
+//!
+//! A *load* reads a consumer's next batches into a cache, the *shelf*. It does so in *gathers*:
+//! reads of many partitions in one segment. A partition's *stock* is its batches on the shelf, from
+//! the consumer's next offset on.
 
 use corelog_base::io::time::Monotonic;
 

@@ -1,5 +1,8 @@
 //! The index pages that reads have loaded from footers. They lie in slots of the pool, so they count against the shard's
 //! budget.
+//!
+//! A sealed segment ends with a *footer*, which has its index in pages with a checksum each. A
+//! *slot* is a buffer of the shard's memory pool.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,4 +1,7 @@
 //! Finds the place on disk at which a read starts: the segment, and a point in its index.
+//!
+//! A *point* of the index locates some batches of one partition that lie close together. A *part*
+//! sums up a partition's batches in one segment. A *want* names the offsets to read there.
 
 use std::ops::Range;
 
@@ -156,6 +159,8 @@ fn skip_compacted(
         return offset;
     }
     let Err(next) = locate(segments, partition, offset) else { return offset };
+    // The skipped offsets lie between the partition's previous part and the part at `next`. They
+    // count as compacted only if that range has no missing segment and no incomplete index.
     let (mut is_intact, mut lsn) = (true, segments.first_lsn());
     for sealed in segments.sealed_with_entries() {
         let is_whole = !matches!(sealed.index_location, IndexLocation::Incomplete);

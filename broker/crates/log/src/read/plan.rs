@@ -9,6 +9,9 @@
 //! Points are taken in the order of the file. So the partitions of a reader advance together, and its next read does not
 //! need the same blocks again. If their batches are small, a partition that is full therefore raises a *barrier*: the other
 //! partitions near it wait too.
+//!
+//! An index *point* locates some batches of one partition that lie close together. A partition is
+//! *full* when its next point would exceed the `bytes_max` of its want.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

@@ -3,6 +3,8 @@
 //!
 //! The batches of one gather are a *lot*, and share their memory. A lot has an *item* for each of its partitions.
 //! A lot is *unread* until all its items are fetched. The shard decides when to drop an unread lot.
+//!
+//! A *load* reads a consumer's next batches in *gathers*: reads of many partitions in one segment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

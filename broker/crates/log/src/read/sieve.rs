@@ -3,6 +3,9 @@
 //!
 //! The sieve never judges damage. It stops at the first byte that is not as the index says, and keeps the batches that
 //! it has verified. A partition without any is then read by the cursor, which needs no index.
+//!
+//! A *want* names the offsets to read of one partition. A *run* is a range of consecutive entries
+//! in the file, among which are wanted ones.
 
 use std::collections::VecDeque;
 

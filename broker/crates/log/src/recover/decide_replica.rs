@@ -5,6 +5,10 @@
 //! ```text
 //! LSN   0 1 ~ 3 4      The log ends behind 1, and the replica may have acknowledged up to 4.
 //! ```
+//!
+//! Here a *gap* is a range of unreadable entries, not the cleaner's gap entry. An entry is *void*
+//! if it is truncated, but still in its file. A header *attests* the entries below the durable end
+//! that it records. A commit is *whole* if its header and all its entries are intact.
 
 use corelog_protocol::ids::Lsn;
 

@@ -5,6 +5,8 @@
 //! | a replica | ends in front of the lost file, and may have acknowledged any entry above. So it counts in no election |
 //! | the only copy | refuses to start |
 //! | the only copy, with [`LogConfig::accepts_lost_files`](crate::LogConfig) | goes on. The lost entries count as corrupt |
+//!
+//! An entry is *void* if it is truncated, but still in its file.
 
 use corelog_protocol::ids::Lsn;
 

@@ -1,4 +1,7 @@
 //! First part of recovery: finds the segments, and reads their headers and footers.
+//!
+//! A footer has two parts. The *trailer*, in the file's last block, says where the *image* is: the
+//! encoded index of the segment.
 
 use corelog_base::io::disk::ListedFile;
 

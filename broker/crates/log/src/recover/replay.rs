@@ -1,5 +1,7 @@
 //! Last part of recovery: passes the surviving entries through the `fold`, segment by segment, and
 //! assembles the result. A footer stands for the entries of its segment wherever that is enough.
+//!
+//! A *gap* here is a range of missing durable entries, not the cleaner's gap entry.
 
 use corelog_base::io::memory::Piece;
 use corelog_protocol::ids::{Epoch, Position};

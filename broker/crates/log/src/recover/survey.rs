@@ -1,5 +1,8 @@
 //! Second part of recovery: finds all readable commits, and decides where the log ends. This
 //! changes no state of the lane, since only later commits tell whether an earlier one counts.
+//!
+//! A *walk* reads a segment's commits in order, and checks every checksum. An entry is *void* if it
+//! is truncated, but still in its file: a later segment's header *supersedes* it.
 
 use corelog_protocol::ids::Lsn;
 

@@ -1,5 +1,9 @@
 //! Damage below the durable end: which entries are corrupt or missing, and what the log does about it. The scrub and
 //! readers find corrupt entries, recovery finds a gap, and a repair fetches the entries from another replica.
+//!
+//! Here a *gap* is a range of missing durable entries, not the cleaner's gap entry. The *scrub*
+//! reads sealed segments in the background to check them. A *dormant* log is recovered, but takes
+//! no appends yet.
 
 use std::collections::BTreeMap;
 

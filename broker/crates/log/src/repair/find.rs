@@ -9,7 +9,7 @@ use crate::recover::walk::WalkedCommit;
 
 /// Follows the walk up to the first damaged range.
 #[derive(Debug)]
-pub struct GapFinder {
+pub struct DamageFinder {
     lane: LaneId,
     nonce: u64,
     /// Next entry that the walk should find.
@@ -26,7 +26,7 @@ pub struct GapFinder {
     found: Option<DamagedRange>,
 }
 
-impl GapFinder {
+impl DamageFinder {
     pub fn new(lane: LaneId, nonce: u64, first: Lsn, end: Lsn, end_position: u64) -> Self {
         Self {
             lane,
@@ -56,12 +56,14 @@ impl GapFinder {
         let is_next = commit.first_lsn == self.next;
         // The LSNs jump, so the missing entries lay between the last intact commit and this one.
         if commit.first_lsn > self.next && (commit.is_whole() || commit.header.is_some()) {
-            // Even a local entry tells the epoch here: it has that of the entry in front of it.
+            // The commit may begin with a local entry, such as padding, which takes no LSN. That
+            // tells the epoch too: it has the epoch of the entry in front of it.
             self.epoch_after = (commit.epoch_first > 0).then_some(commit.epoch_first);
             return self.miss(commit.first_lsn, commit.position, true);
         }
+        // A truncation leaves its entries in the file, so a commit can reach beyond `end`. Only the
+        // entries below `end` must be intact. `whole_end` is where the commit's intact prefix ends.
         if is_next && commit.end_lsn > self.end && commit.whole_end >= self.end {
-            // Entries that were truncated need not be intact.
             self.next = self.end;
             return;
         }

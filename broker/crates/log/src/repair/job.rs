@@ -5,6 +5,8 @@
 //!    ▲──────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //! The repair is over when a walk reaches the end of the segment, or a range cannot be rebuilt.
+//!
+//! A *walk* reads the segment's commits in order, and checks every checksum.
 
 use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::io::memory::{Memory, Piece};

@@ -42,7 +42,7 @@ use corelog_base::io::disk::FileId;
 use corelog_base::io::memory::{Memory, Slot};
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{LaneId, Lsn};
-use find::GapFinder;
+use find::DamageFinder;
 use rebuild::{Rebuild, Salvaged};
 
 use crate::read::Reads;
@@ -130,7 +130,7 @@ impl RepairCounts {
 pub struct Repair {
     target: Target,
     stage: Stage,
-    finder: GapFinder,
+    finder: DamageFinder,
     walker: Walker,
     rebuild: Option<Rebuild>,
     /// The entry that is requested now, and its header if that is readable.
@@ -152,7 +152,7 @@ impl Repair {
     pub fn new(lane: LaneId, target: Target) -> Self {
         let Target { nonce, first, end, end_position, .. } = target;
         Self {
-            finder: GapFinder::new(lane, nonce, first, end, end_position),
+            finder: DamageFinder::new(lane, nonce, first, end, end_position),
             walker: Walker::new(lane, nonce, end_position, Some(first), false),
             target,
             stage: Stage::Walking,

@@ -1,6 +1,8 @@
 //! Retention below the local starts. The [`Retainer`] sees only segments, so the leader also
 //! searches the catalogs, from time to time. Both only ask for log starts, and each counts its own
 //! bytes, so no byte counts twice.
+//!
+//! A *catalog* is an index in the bucket that lists the uploaded batches.
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Now};

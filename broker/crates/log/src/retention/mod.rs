@@ -8,6 +8,9 @@
 //! wanted (here) ─ announced by an entry ─ committed (`state/starts.rs`) ─ space freed (`clean`)
 //! ```
 //! This file searches the segments, and `bucket` searches the records that have left the disks.
+//!
+//! A *point* covers some neighboring batches of a partition, and a *part* all its batches in one
+//! segment. The *footer* at the end of a sealed segment stores the index.
 
 pub mod bucket;
 

@@ -1,5 +1,9 @@
 //! The partitions of the lane: their bounds, their cached entries, and their part of the active segment. Each has an
 //! index in the list that never changes in the life of the process.
+//!
+//! A partition's index in that list is called `at`. The *tail cache* holds the latest commits in
+//! memory. The *history* is the set of batches in the bucket that consumers can read. A *point* is
+//! an item of a segment's index, and covers some neighboring batches of one partition.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

@@ -1,4 +1,9 @@
 //! The settings of one log. [`LogConfig::check`] verifies them once, so that the rest of the log can rely on them.
+//!
+//! The bucket has two sets of batches. The *history* has those that may leave the disks, and the
+//! *backup* serves only a restore. A *pack* is an object with batches, and a lane's *root* leads to
+//! all its packs. The *tail cache* keeps the latest commits in memory, in *slots* of the shard's
+//! memory pool.
 
 use std::sync::Arc;
 

@@ -1,4 +1,8 @@
 //! The vocabulary between a log and its shard: entries to append, answers to reads, and events.
+//!
+//! A *slot* is a buffer of the shard's memory pool, with a count of references. A *piece* is a
+//! range of bytes in one. A *dormant* log is recovered and readable, but takes no entries until its
+//! replica knows its role.
 
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;

@@ -3,6 +3,9 @@
 //! Each partition has a list with the numbers of its points, so that a reader can search them.
 //! All lists share one vector, which the next segment reuses. So an append rarely allocates.
 //! A full list moves to the end of that vector, where it gets twice the room.
+//!
+//! A *point* covers some neighboring batches of one partition, with their offset, time and file
+//! position. A *part* is all batches of one partition in this segment.
 
 use corelog_protocol::ids::Lsn;
 

@@ -7,6 +7,9 @@
 //! ```text
 //! write all but the trailer ─ flush ─ write the last block, with the trailer ─ flush
 //! ```
+//!
+//! A footer is the segment's index on disk. It has a summary (the *image*), a *page* of index
+//! points for each partition, and a *trailer* in the file's last bytes that locates them.
 
 use std::collections::VecDeque;
 

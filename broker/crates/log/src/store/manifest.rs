@@ -16,6 +16,9 @@
 //! first write   MakingFolder ─ RemovingShort ─ Creating ─ Writing ─ Flushing ─ SyncingFolder
 //! later writes  Writing ─ Flushing
 //! ```
+//!
+//! The *vote* is the replica's own file with the epochs that it has promised and accepted. The
+//! manifest repeats them, so that a start notices an old copy of that file.
 
 use corelog_base::invariant;
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};

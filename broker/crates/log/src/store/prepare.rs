@@ -7,6 +7,10 @@
 //! new       Remove leftover, [Space], Create ─┐
 //! reused                         a spare file ┴─ header, Flush, Rename to .seg, SyncFolder ── ready
 //! ```
+//!
+//! The *reserve* is free disk space that new records must leave, so that the log can still free
+//! space. A *regular* segment takes none of it. *State* means the batches of consumer groups and
+//! queues, which may use a part of the reserve.
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
 use corelog_base::io::memory::Memory;

@@ -1,5 +1,10 @@
 //! Segments in memory. The active segment takes commits and collects its index. Of a sealed one little more is held
 //! than the place of its footer, which has the index on disk.
+//!
+//! The index consists of *points*. Each covers some neighboring batches of one partition, with
+//! their offset, time and file position. A *part* is all batches of one partition in one segment. A
+//! segment's *sequence* is its file number. Its random *nonce* tells its bytes from older ones in a
+//! reused file.
 
 use std::rc::Rc;
 

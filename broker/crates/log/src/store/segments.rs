@@ -1,4 +1,9 @@
 //! The segments of the log: the active one, the sealed ones, and the next one that is being prepared.
+//!
+//! A segment's *sequence* is its file number. A *roll* seals the active segment, and activates the
+//! prepared one. A *footer* is a sealed segment's index on disk, and a *point* is an item of it.
+//! The *reserve* is free disk space that new records must leave. A *regular* segment takes none of
+//! it.
 
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};

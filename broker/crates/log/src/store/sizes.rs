@@ -1,4 +1,8 @@
 //! How large a segment must be. Pure arithmetic.
+//!
+//! The *reserve* is free disk space that new records must leave. A *regular* segment takes none of
+//! it. *State* means the batches of consumer groups and queues, which may use a part of the
+//! reserve.
 
 use corelog_base::limits::SEGMENT_BYTES_FIRST;
 use corelog_protocol::entry::entry_bytes;

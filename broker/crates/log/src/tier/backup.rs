@@ -2,6 +2,10 @@
 //!
 //! Missing offsets alone would pass for compacted ones. So each lost range becomes a *lost mark*, as after a corruption
 //! on all replicas: readers get an error that names the offsets, and can go on behind them.
+//!
+//! The *backup* has the uploaded records that are never evicted, such as compacted ones. They lie
+//! in objects called *packs*. A *catalog* indexes some packs, and the *root* lists the catalogs. An
+//! *extent* is one partition's batches in a pack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,5 +1,8 @@
 //! Keeps [`TierPartition::evicted_times`] true. Producers choose timestamps in any order, so the
 //! records on the disks say nothing about those that have left.
+//!
+//! These times are the latest append time and timestamp among a partition's evicted records. A
+//! lookup of a later time need not ask the bucket. The *catalogs* are the indexes in the bucket.
 
 use corelog_base::io::time::Wall;
 use corelog_history::{Index, Times};

@@ -4,6 +4,9 @@
 //! A partition's *local start* is its first offset on the disks. It moves past the partition's
 //! batches in a sealed segment when those are old enough, exceed the local size, or a disk is low.
 //! Consumers then read them from the bucket.
+//!
+//! The *root* is the lane's top index in the bucket, and the *image* is the part of a lane
+//! checkpoint that names it. The *history* is the uploaded records that consumers can read there.
 
 use std::sync::Arc;
 
@@ -38,6 +41,7 @@ pub fn next_tier_image(
     };
 
     // An upload in progress has a copy of the image, which would take the local starts back.
+    // The founder names a bucket: an image of another bucket allows no eviction.
     let may_evict = |access: &&BucketAccess| {
         access.may_evict && access.founder == image.founder && !uploader.is_uploading()
     };

@@ -3,6 +3,10 @@
 //!
 //! Lost objects may have had records that the disks still have. The repair then moves the ends in
 //! the history back, and a renewal uploads all later batches, as after a change of a policy.
+//!
+//! A *repair* makes a new *root*, the lane's top index in the bucket, after a loss of objects. The
+//! *image* is the part of a lane checkpoint that names the root. The *history* has the uploaded
+//! partitions that only expire, and the *backup* all others. A *renewal* uploads the backup again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,6 +5,9 @@
 //! ```
 //! The history stays in the bucket: each partition's local start is the end of its history. So an ordinary start of a
 //! lane with one copy reads the result, and groups, queues and transactions need no import.
+//!
+//! The *history* has the uploaded partitions that only expire, and the *backup* all others, such as
+//! compacted ones. The *cut* is the LSN at which the restore point has this lane.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;

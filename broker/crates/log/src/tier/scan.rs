@@ -6,6 +6,10 @@
 //! ```
 //! There are two open packs, one for the history and one for the backup. The scan waits for one
 //! read or one store at a time.
+//!
+//! A *pack* is an object with batches, a *catalog* indexes some packs, and the *root* lists the
+//! catalogs. The *history* has the partitions that only expire, and the *backup* all others. A
+//! *renewal* uploads the whole backup again. A *cut* is the lane's end in a restore point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,8 @@
 //! The log as uploads and eviction see it, and the two measures that drive them: how much is not
 //! uploaded, and how full the disks are.
+//!
+//! The *image* is the part of a lane checkpoint that says how far the uploads reach. A *pack* is
+//! one object with batches. *Catalogs* index the packs, and one *root* lists the catalogs.
 
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId};

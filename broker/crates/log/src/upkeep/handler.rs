@@ -1,5 +1,8 @@
 //! Appends a lane checkpoint on the leader, and applies it on a follower. Both end with the same
 //! state.
+//!
+//! An *image* is the lane's state in the form that a checkpoint stores. A clock *step* records a
+//! jump of the leader's wall clock, so that older records keep their true age.
 
 use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_protocol::entry::{EntryKind, entry_bytes};

@@ -1,5 +1,9 @@
 //! Gathers the decisions for the leader's next lane checkpoint. A proposal changes no state, so one
 //! that is not needed, or finds no room, is simply dropped.
+//!
+//! The decisions are the *points*, up to which replicas may compact each partition, and the *image*
+//! of the bucket, which says what is uploaded. A segment is *uncovered* if it reaches beyond the
+//! latest lane checkpoint, and *tainted* if it may have bytes of deleted topics.
 
 use corelog_base::io::time::Monotonic;
 

@@ -1,5 +1,10 @@
 //! The shard's appends, and the turn in which their commit is written. `crate::write` does the
 //! work.
+//!
+//! The *open commit* gathers the entries for the next write. It *lingers* for more entries while no
+//! client waits for it. To *offer* it is to let followers read its entries before it is written.
+//! *State* means the batches of consumer groups and queues. They may use the *reserve*: free disk
+//! space that new records must leave.
 
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::DiskState;

@@ -1,5 +1,9 @@
 //! Lets the bucket's answers reach uploads, retention and reads, and takes the lane's part of a
 //! restore point. `crate::tier` does the work.
+//!
+//! The *cut* is this lane's end in a restore point. The *history* is the set of batches in the
+//! bucket that consumers can read. The *root* is the object that leads to all of the lane's
+//! uploads.
 
 use std::ops::Range;
 use std::rc::Rc;

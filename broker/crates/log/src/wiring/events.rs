@@ -1,6 +1,10 @@
 //! Passes each completion of the disk to the owner that gave the order. After every event,
 //! [`Log::advance`] lets all owners start the work that has become possible. So no owner has to
 //! know which others wait for it.
+//!
+//! An *owner* here is a field of `Log`, such as the writer or the cleaner. A *tick* is a look for
+//! background work, normally once a second. A *dormant* log is recovered and readable, but takes no
+//! entries until its replica knows its role.
 
 use corelog_base::io::disk::{DiskDone, OpId};
 use corelog_base::io::memory::Piece;

@@ -1,5 +1,8 @@
 //! The log's share of its shard's memory, and the idle memory that the shard lends to the tail
 //! cache.
+//!
+//! The *tail cache* keeps the latest commits in memory for readers. Its *surplus* is the commits
+//! beyond its own limit, `tail_cache_bytes`. A *slot* is a buffer of the shard's memory pool.
 
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Monotonic;

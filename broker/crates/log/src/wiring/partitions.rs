@@ -1,4 +1,6 @@
 //! Opens and deletes partitions, and reports their bounds and sizes.
+//!
+//! The *reserve* is free disk space that new records must leave.
 
 use corelog_protocol::entry::LOCAL_PARTITION;
 use corelog_protocol::ids::PartitionId;

@@ -1,4 +1,9 @@
 //! Serves the log's entries to consumers and to other replicas: from memory, the disk or the bucket.
+//!
+//! A batch is *cold* if it is not in the cache of the latest commits. A *load* brings cold batches
+//! into memory, and those from the disk wait on the *shelf* for their fetch. A *gather* is a read
+//! that is planned from the index, and may take several disk orders. A *piece* is a range of bytes
+//! in a buffer of the shard's memory pool.
 
 use std::ops::Range;
 

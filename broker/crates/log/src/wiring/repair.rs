@@ -2,6 +2,9 @@
 //!
 //! Two owners may wait for such a copy. `crate::repair` writes it in place. If the replicas have
 //! cleaned the entry differently, the cleaner rewrites the whole segment with it instead.
+//!
+//! The *scrub* reads sealed segments in the background, and verifies their checksums. A *dormant*
+//! log is recovered and readable, but takes no entries until its replica knows its role.
 
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::memory::{Memory, Piece};

@@ -5,6 +5,10 @@
 //! ```
 //! A replicated log waits dormant until its replica says where it continues, unless the start has
 //! said so already.
+//!
+//! A *dormant* log is recovered and readable, but takes no entries. *Void* entries are truncated,
+//! but still in their file. `unreplaced` is an upper bound of the entries that this replica may
+//! have acknowledged, has lost, and has not copied again.
 
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::time::Monotonic;

@@ -26,6 +26,8 @@ impl Log {
         let is_intact = !self.is_damaged() && !self.is_locating_damage();
         if self.lifecycle.is_running() && self.common.config.has_topics() && has_grown && is_intact
         {
+            // A tiny last segment lets the large one be sealed with its index (the footer). The
+            // next start then need not scan it.
             self.last_segment = LastSegment::Prepare;
         }
         self.stop(io);

@@ -5,6 +5,9 @@
 //! 3. Each replica chooses segments to drop or to rewrite.
 //!
 //! A tick only starts work. Scans and rewrites then go on after every event, at their own pace.
+//!
+//! A *tick* is a look for such work, normally once a second. The *findings* of a scan are the
+//! records that compaction may remove.
 
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::entry::EntryKind;

@@ -1,4 +1,7 @@
 //! Idempotent producers and transactions: gives the shard their tables, and appends their entries.
+//!
+//! A *pair* holds the sequences of one producer id in one partition, and belongs to an account, its
+//! *owner*. The *reserve* is free disk space that new records must leave.
 
 use corelog_base::account::Account;
 use corelog_base::producer::ProducerEpoch;

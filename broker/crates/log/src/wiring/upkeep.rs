@@ -1,4 +1,8 @@
 //! The shard's controls of retention, compaction and the cleaner. The work itself begins in `tick`.
+//!
+//! To *thin* a partition is to remove records from its middle: old values of keys, finished jobs,
+//! or aborted records. A *round* is one such compaction, which the leader begins for all replicas.
+//! A *tick* is a look for background work, normally once a second.
 
 use corelog_base::io::time::{Monotonic, Now, Wall};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};

@@ -27,7 +27,8 @@ impl Appender<'_> {
             let Some(active) = self.segments.active() else { break };
             let has_next = self.segments.preparer.has_next();
 
-            // New records may use a segment in the reserve only once the disk has room again.
+            // The reserve is free disk space that new records must leave. A segment made of it is
+            // closed to them until a regular next segment shows that the disk has room again.
             let is_closed = access == ReserveAccess::None && active.is_reserved;
             if is_closed && !has_next {
                 break;
@@ -46,9 +47,9 @@ impl Appender<'_> {
             // starts that free a full disk.
             let len = begun.map_or(COMMIT_HEADER_BYTES, |commit| commit.len) + bytes;
             let takes_all = access == ReserveAccess::All || has_next;
-            let reserve = if takes_all { 0 } else { self.log_start_reserve_bytes() };
+            let kept_for_log_starts = if takes_all { 0 } else { self.log_start_reserve_bytes() };
             let footer = active.footer_bound(self.partitions.live_count(), self.tail.epochs.len());
-            let end = active.position + blocks(len as u64) + reserve + blocks(footer);
+            let end = active.position + blocks(len as u64) + kept_for_log_starts + blocks(footer);
             if end <= active.file_bytes && !(has_next && active.is_index_full()) {
                 self.writer.ensure_open(io, active.position, self.tail.next_lsn);
                 return Ok(());

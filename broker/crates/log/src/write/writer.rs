@@ -1,5 +1,10 @@
 //! Writes commits. The open commit gathers entries until it is written. A written commit stays in the pipeline until a
 //! flush has made it durable, and in the tail cache for readers.
+//!
+//! A commit's header *attests* the durable end: recovery takes damage below it for corruption, not
+//! for a torn write. An idle lane writes a *padding commit* only for that. An open commit *lingers*
+//! while no client waits for its flush. Its *offer* is the entries that followers may get before it
+//! is written.
 
 use corelog_base::invariant;
 use corelog_base::io::disk::{DiskDone, DiskOrder, FileId};

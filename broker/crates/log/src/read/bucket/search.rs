@@ -1,5 +1,8 @@
 //! Lookups by time below the local start. As with reads, the caller is told `Busy`, and gets the answer when it asks again.
 //! A lookup that finds nothing in the bucket goes on in the segments.
+//!
+//! An *extent* is one partition's batches in a *pack*, an object of the bucket. The *catalogs* list
+//! each extent with its latest times, so only a search by append time has to read packs.
 
 use std::collections::BTreeMap;
 

@@ -8,6 +8,9 @@
 //! of others. All further loads are *optional*, and give up if the memory is short.
 //!
 //! Every failure of the bucket is [`Read::Failed`], which readers repeat. Only an intact catalog, or an operator, says that offsets are lost.
+//!
+//! The *shelf* is the lane's cache of chunks. An *extent* is one partition's batches in a *pack*,
+//! an object of the bucket. A *catalog* indexes some packs, and the *root* lists the catalogs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -9,6 +9,9 @@
 //! ```text
 //! Owner(ann) ─ Ann's batch ─ Ann's batch ─ Owner(bob) ─ Bob's batch ─ Owner(ann) ─ Ann's batch
 //! ```
+//!
+//! Two different principals are *foreign* to each other. A *slot* is a pair's index in the table.
+//! The *fold* applies the log's entries in order, and so builds the same table on every replica.
 
 use corelog_base::account::Account;
 use corelog_base::producer::{is_foreign, is_proved};

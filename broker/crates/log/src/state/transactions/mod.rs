@@ -171,6 +171,7 @@ impl Transactions {
         let Some((_, first)) = self.unstable.range(of_partition).next() else {
             return partition.committed_end;
         };
+        // The advance is 0 without the planted bug. Retention may have passed `first`.
         first.advance(is_planted(Bug::StableOffsetTooHigh).into()).max(partition.log_start)
     }
 

@@ -6,6 +6,9 @@
 //! An account is a user or an application, and its *ceiling* is the most items that it may hold.
 //! The ceiling falls as other accounts hold more. A *tenant* is a user, or all applications at one
 //! address.
+//!
+//! An *aborted range* is the offsets of an aborted transaction in one partition, which readers
+//! skip.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,7 @@
 //! Remembers failed uploads: for the health report, and for the pause before the next attempt.
+//!
+//! A *defect* is a missing or damaged object in the bucket. The same defect twice in a row raises
+//! an *alarm*, which the leader reports to the controller.
 
 use std::fmt;
 

@@ -1,5 +1,9 @@
 //! Takes an upload from one [`Stage`] to the next. Each function for a stage returns the following
 //! one, or the same one if the upload has to wait.
+//!
+//! An upload ends with a new *root*, the lane's top index in the bucket. The *image* is the part of
+//! a lane checkpoint that names the root. A *generation* numbers the cluster's claim on the bucket.
+//! `schedule.rs` explains the tasks: cut, renewal, repack and the others.
 
 use std::sync::Arc;
 
@@ -104,6 +108,7 @@ impl UploadHandler<'_> {
         }
         self.uploader.look_at = now.monotonic + self.common.config.ticks(1);
 
+        // The *chain* is the lane's series of roots in one bucket. The founder names that bucket.
         let has_chain = self.log.image().is_some_and(|image| image.founder == access.founder);
         if !has_chain {
             return self.propose_chain(now.wall, access, generation);

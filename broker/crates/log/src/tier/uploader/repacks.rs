@@ -92,6 +92,7 @@ impl Repack {
     ) -> Result<Written, BucketError> {
         let Self { first_catalog, is_erasure, pack_bytes, may_list_times } = self;
         let mut root = upload.load_root(image.root, generation).await?;
+        // A repair may have listed erased bytes again. The root then owes a pass over all catalogs.
         let is_erasure = is_erasure || root.owes_erasure;
         let first_catalog = if root.owes_erasure { 0 } else { first_catalog };
         let history = &mut root.history;
