@@ -14,7 +14,7 @@ const DRAWS: usize = 2_000;
 /// Share of the draws beyond each end of the interval.
 const TAIL: f64 = 0.025;
 pub const BLOCKS_MIN: usize = 3;
-/// On a disturbed machine only a doubling counts.
+/// A machine is *disturbed* by steal, other programs or late wake-ups. Then only a doubling counts.
 const DISTURBED_THRESHOLD: f64 = 1.0;
 
 /// The samples of a stretch of time.
@@ -55,6 +55,7 @@ pub struct Ratio {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Verdict {
+    /// No difference is shown, and the measured one is at most twice the threshold.
     Same,
     Better,
     Unknown,
@@ -128,6 +129,7 @@ impl Ratio {
 
         // Few blocks underestimate their variance. So the interval grows as Student's t does.
         // The polynomial fits the ratio of its 97.5 % quantile to that of the normal distribution.
+        // The root is Bessel's correction, which resampling lacks.
         let freedom = count as f64 - 1.0;
         let growth =
             (1.0 + 1.21 / freedom + 2.4 / freedom.powi(2)) * (count as f64 / freedom).sqrt();

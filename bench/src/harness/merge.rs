@@ -87,10 +87,10 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
 
     // The parts' objectives are not applied to the sum. Without a new objective, a part that has
     // not passed must keep the sum from passing.
-    let has_failed =
+    let has_not_passed =
         |part: &Stored| part.outcome.checks.iter().any(|check| check.status != Status::Passed);
     let failed_part =
-        parts.iter().position(has_failed).filter(|_| !arguments.gate.has_objectives());
+        parts.iter().position(has_not_passed).filter(|_| !arguments.gate.has_objectives());
 
     let mut sum = parts.remove(0);
     arguments.gate.admit(sum.outcome.is_open_loop)?;
@@ -124,9 +124,8 @@ fn check_parts(folders: &[PathBuf], parts: &[Stored]) -> Result<()> {
         let member = outcome.membership.as_ref().with_context(|| {
             format!("{name} is no part of a common load: it has not run with --start-at")
         })?;
-        known.push((folder, member));
 
-        let (first_folder, first) = known[0];
+        let (first_folder, first) = known.first().copied().unwrap_or((folder, member));
         let foreign = format!("{name} does not belong to {}", first_folder.display());
         let count_of = |member: &Membership| member.part.map(|part| part.count);
         ensure!(
@@ -137,7 +136,7 @@ fn check_parts(folders: &[PathBuf], parts: &[Stored]) -> Result<()> {
         );
         ensure!(
             outcome.fingerprint == parts[0].outcome.fingerprint,
-            "{foreign}: their scenario.toml differs, or one was interrupted"
+            "{foreign}: their scenario.toml differs"
         );
         ensure!(
             outcome.about == parts[0].outcome.about,
@@ -151,11 +150,10 @@ fn check_parts(folders: &[PathBuf], parts: &[Stored]) -> Result<()> {
         let is_same = |other: &Membership| {
             other.nonce == member.nonce || other.part.is_some() && other.part == member.part
         };
-        if let Some((earlier, _)) =
-            known[..known.len() - 1].iter().find(|(_, other)| is_same(other))
-        {
+        if let Some((earlier, _)) = known.iter().find(|(_, other)| is_same(other)) {
             bail!("{name} and {} are the same part: name each bench once", earlier.display());
         }
+        known.push((folder, member));
     }
 
     let numbered: Vec<_> = known.iter().filter_map(|(_, member)| member.part).collect();

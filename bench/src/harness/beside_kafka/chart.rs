@@ -43,6 +43,12 @@ const ROW_GAP: u32 = 10;
 const GRID_LEFT: f64 = 52.0;
 const GRID_WIDTH: f64 = 240.0;
 const GRID_HEIGHT: u32 = 170;
+/// Room between the grid's edges and the outer rates.
+const GRID_PADDING: f64 = 20.0;
+/// The lines of two sides stand so far apart, or their ranges would hide each other.
+const SIDE_SHIFT: f64 = 2.5;
+/// One wild round must not shrink all bars. So a range is cut at this multiple of the longest bar.
+const RANGE_FACTOR_MAX: f64 = 1.3;
 
 /// Characters of a line of the notes.
 const NOTE_LENGTH_MAX: usize = 120;
@@ -286,7 +292,8 @@ impl Picture {
         let highest = medians().fold(0.0, f64::max);
         let times = Axis::log("", lowest, highest, |nanos| show(nanos as u64).replace(".00", ""));
         let y_of = |nanos: f64| f64::from(bottom) - times.position(nanos) * f64::from(GRID_HEIGHT);
-        let x_of = |rate: f64| left + (0.08 + 0.84 * series.position(rate)) * GRID_WIDTH;
+        let width = GRID_WIDTH - 2.0 * GRID_PADDING;
+        let x_of = |rate: f64| left + GRID_PADDING + series.position(rate) * width;
 
         for (nanos, label) in &times.ticks {
             let y = y_of(*nanos);
@@ -299,8 +306,7 @@ impl Picture {
         }
 
         for (index, line) in lines.iter().enumerate().rev() {
-            // The sides stand a little apart, or their ranges would hide each other.
-            let shift = 2.5 * (index as f64 - lines.len() as f64 / 2.0);
+            let shift = SIDE_SHIFT * (index as f64 - lines.len() as f64 / 2.0);
             let class = class_of(line.side);
             let mut corners = Vec::new();
             for point in &line.points {
@@ -381,9 +387,9 @@ impl Picture {
         let better = if figure.is_lower_better { f64::min } else { f64::max };
         let best = medians.iter().copied().reduce(better);
 
-        // One wild round must not shrink all bars, so its range is cut at the edge.
         let highest = rounds.iter().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);
-        let edge = highest.min(1.3 * medians.iter().copied().fold(f64::MIN_POSITIVE, f64::max));
+        let longest_bar = medians.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
+        let edge = highest.min(RANGE_FACTOR_MAX * longest_bar);
         let length = |value: f64| value.min(edge) / edge * (column.width - VALUE_WIDTH);
 
         for ((side, rounds), median) in report.sides.iter().zip(&rounds).zip(medians) {
@@ -410,21 +416,22 @@ impl Picture {
         let steal = rounds().map(|round| round.steal_percent).fold(0.0, f64::max);
         let most = sides().map(|side| side.rounds.len()).max().unwrap_or(0);
         let count = if fewest == most { most.to_string() } else { format!("{fewest} to {most}") };
-        let mut notes = vec![match most {
+
+        let mut notes =
+            vec!["Less is better, except for rates. Each figure has its own scale.".to_owned()];
+        notes.push(match most {
             1 => ONE_ROUND.to_owned(),
             _ => format!(
                 "Medians of {count} rounds in turns. Thin lines show their range, cut at the edge."
             ),
-        }];
+        });
         if let Some(kafka) = sides().find(|side| side.name == super::AS_CONFIGURED) {
-            notes.insert(
-                0,
+            notes.push(
                 "Hollow or dashed: by default Kafka acknowledges without a flush to the disk."
                     .into(),
             );
             notes.push(format!("{}, {}.", kafka.brokers, kafka.about.version));
         }
-        notes.insert(0, "Less is better, except for rates. Each figure has its own scale.".into());
         if let Some(redis) = sides().find(|side| side.name == super::REDIS) {
             notes.push(format!("Redis {}: {}.", redis.about.version, redis.about.ack));
         }
