@@ -394,6 +394,7 @@ impl Scenario {
         within("topics.count", self.topics.count.into(), 1.0, 100_000.0)?;
         within("topics.partitions", self.topics.partitions.into(), 1.0, 10_000.0)?;
         within("readers.catch_up", self.readers.catch_up.into(), 0.0, 16.0)?;
+        within("readers.catch_up_at_seconds", self.readers.catch_up_at_seconds, 0.0, self.seconds)?;
         within("readers.fan_out", self.readers.fan_out.into(), 0.0, 1_000.0)?;
         if let Some(shared) = &self.readers.shared {
             within("readers.shared", shared.readers().into(), 1.0, 1_000.0)?;
@@ -405,9 +406,18 @@ impl Scenario {
         within("broker.count", self.broker.count as f64, 1.0, 9.0)?;
         let streams = u64::from(self.records.producers) * u64::from(self.topics.count);
         within("records.producers x topics.count", streams as f64, 1.0, f64::from(1 << 24))?;
+
+        // A run inflicts one fault at a time.
+        let mut previous_end = 0.0;
         for fault in &self.faults {
             within("faults.at_seconds", fault.at_seconds, 0.0, self.seconds)?;
             within("faults.for_seconds", fault.for_seconds, 0.01, self.seconds)?;
+            ensure!(
+                fault.at_seconds >= previous_end,
+                "`faults` must be in order, and must not overlap: one begins at {} s, and the one before it ends at {previous_end} s",
+                fault.at_seconds
+            );
+            previous_end = fault.at_seconds + fault.for_seconds;
             ensure!(
                 matches!(fault.what, FaultKind::Freeze | FaultKind::Kill) || self.broker.count > 1,
                 "`faults` need a cluster: set `broker.count` to 3"

@@ -88,6 +88,10 @@ impl Plan {
             true => Ok(()),
             false => bail!("`schedule.{field}` is {value}: it must be above 0"),
         };
+        let count = |field: &str, value: u32, max: u32| {
+            ensure!((1..=max).contains(&value), "`schedule.{field}` is {value}: choose 1 to {max}");
+            Ok(())
+        };
         match *self {
             Self::Constant { per_second } | Self::Poisson { per_second } => {
                 positive("per_second", per_second)
@@ -95,7 +99,7 @@ impl Plan {
             Self::Step { from_per_second, to_per_second, steps } => {
                 positive("from_per_second", from_per_second)?;
                 positive("to_per_second", to_per_second)?;
-                positive("steps", f64::from(steps))
+                count("steps", steps, 10_000)
             }
             Self::Spike { per_second, times, at_seconds, for_seconds, every_seconds } => {
                 ensure!(
@@ -108,7 +112,7 @@ impl Plan {
                 positive("for_seconds", for_seconds)
             }
             Self::Trace { .. } => Ok(()),
-            Self::Closed { in_flight } => positive("in_flight", f64::from(in_flight)),
+            Self::Closed { in_flight } => count("in_flight", in_flight, 10_000_000),
         }
     }
 }

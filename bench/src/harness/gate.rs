@@ -7,6 +7,7 @@ use std::str::FromStr;
 use clap::Args;
 use corelog_rig::latency::{Latencies, show};
 use corelog_rig::report::thousands;
+use corelog_rig::run::Machine;
 use serde::{Deserialize, Serialize};
 
 use super::outcome::Outcome;
@@ -120,7 +121,7 @@ impl Gate {
 
         // A scenario with faults may have refused or unanswered records, unless it has an objective.
         let failed = outcome.verdict.refused + outcome.verdict.open;
-        if failed > 0 && (outcome.scenario.faults.is_empty() || !checks.is_empty()) {
+        if failed > 0 && (outcome.scenario.faults.is_empty() || self.has_objectives()) {
             let finding =
                 format!("{} records were refused or got no answer", thousands(failed as f64));
             checks.push(Check::new(Status::Failed, &finding));
@@ -135,14 +136,21 @@ impl Objective {
         (1.0 / (1.0 - self.quantile)).round() as u64
     }
 
+    /// A disturbed machine may double a response time, and add its longest stall to it.
+    pub fn is_within_disturbance(self, reached_ns: u64, machine: &Machine) -> bool {
+        reached_ns < 2 * self.nanos + machine.jitter_max_ns
+    }
+
     fn judge(self, outcome: &Outcome, response: &Latencies) -> Check {
         let reached = response.at(self.quantile);
-        let missed = format!("{self} is missed with {}", show(reached));
+        let missed = match outcome.figures.unsent {
+            0 => format!("{self} is missed with {}", show(reached)),
+            unsent => format!("{self} is missed with {} unsent records", thousands(unsent as f64)),
+        };
 
-        // A disturbed machine may double a response time, and add its longest stall to it.
         let machine = &outcome.conditions;
         let may_be_the_machine =
-            outcome.is_disturbed && reached < 2 * self.nanos + machine.jitter_max_ns;
+            outcome.is_disturbed && self.is_within_disturbance(reached, machine);
 
         if reached < self.nanos && outcome.figures.unsent == 0 {
             let needed = self.samples_min();
@@ -171,8 +179,6 @@ impl Objective {
 
 #[cfg(test)]
 mod tests {
-    use corelog_rig::run::Machine;
-
     use super::*;
 
     #[test]

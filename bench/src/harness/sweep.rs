@@ -19,6 +19,8 @@ use super::target::{Session, Target};
 use super::{floors, folder, page, results_folder, stem};
 
 const TRIAL_SECONDS_DEFAULT: f64 = 5.0;
+/// A broker has kept up if its last answer is late by at most this share of the trial.
+const LATE_SHARE_MAX: f64 = 0.03;
 
 #[derive(Args)]
 #[command(
@@ -66,6 +68,10 @@ pub struct Trial {
     pub meets: bool,
     /// The broker did not keep up, whatever the latencies.
     pub fell_behind: bool,
+    /// A record was lost, duplicated, reordered or changed.
+    pub has_anomalies: bool,
+    /// The trial was disturbed, and has missed the objective by no more than that can explain.
+    pub may_be_the_machine: bool,
     pub steal_percent: f64,
     /// How the machine disturbed the trial, if it did.
     pub disturbance: Option<String>,
@@ -85,6 +91,8 @@ struct Report<'a> {
 
 /// Passes if a rate meets the objective, and nothing was lost at any rate.
 pub fn run(arguments: &Arguments) -> Result<Status> {
+    ensure!(arguments.from <= arguments.to, "--to must be at least --from");
+    ensure!(arguments.within_percent >= 0.1, "--within-percent must be at least 0.1");
     let name = arguments.scenario.as_deref();
     let scenario = &arguments.load.trial(name, arguments.from, TRIAL_SECONDS_DEFAULT)?;
     let default_out = || results_folder(&format!("sweep-{}", stem(name.unwrap_or("run"))));
@@ -95,17 +103,17 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     println!("{}: the highest rate with {}", scenario.title, arguments.objective);
     let mut trials = Vec::new();
     let mut best: Option<(Scenario, Measured)> = None;
-    let mut is_clean = true;
     let mut attempt = |rate: f64| -> Result<bool> {
         let scenario = at_rate(scenario, rate);
         let mut measure = || -> Result<_> {
             let measured = session.measure(&scenario)?;
-            is_clean &= measured.is_clean();
             Ok((judge(&scenario, &measured, rate, arguments.objective), measured))
         };
         let (mut trial, mut measured) = measure()?;
-        // A bisection never returns to a rate that has failed.
-        if let Some(disturbance) = trial.disturbance.as_ref().filter(|_| !trial.meets) {
+
+        // A bisection never returns to a rate that has failed. No disturbance excuses a lost or refused record.
+        let is_only_slow = !trial.meets && measured.is_clean() && measured.is_all_acknowledged();
+        if let Some(disturbance) = trial.disturbance.as_ref().filter(|_| is_only_slow) {
             eprintln!("{:>12}/s  disturbed ({disturbance}): once more", thousands(rate));
             (trial, measured) = measure()?;
         }
@@ -114,7 +122,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
             thousands(rate),
             show(trial.p50),
             show(trial.p99),
-            if trial.meets { "meets it" } else { "does not" }
+            trial.result()
         );
         let meets = trial.meets;
         trials.push(trial);
@@ -143,6 +151,14 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     };
     let mut conclusion =
         blame.iter().fold(conclusion(arguments, found), |text, blame| text + "\n" + blame);
+    let broken = trials.iter().find(|trial| trial.has_anomalies);
+    if let Some(trial) = broken {
+        conclusion = format!(
+            "FAILED: records were lost, duplicated, reordered or changed at {} per second. \
+             `run` with that rate gives the details.\n{conclusion}",
+            thousands(trial.offered)
+        );
+    }
     if is_interrupted {
         conclusion += "\nThe search was interrupted, so higher rates may meet it too.";
     }
@@ -152,7 +168,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         conclusion += &format!("\nUNKNOWN: a trial needs {needed} records: raise --duration.");
     }
     let mut table =
-        Table::new("offered/s | acknowledged/s | p50 | p99 | objective's | meets it | machine");
+        Table::new("offered/s | acknowledged/s | p50 | p99 | objective's | result | machine");
     trials.iter().for_each(|trial| table.row(row(trial, arguments.objective)));
     let page = render(&scenario.title, &conclusion, &report, &table);
     folder::write_report(&out, "sweep.json", &report, &page)?;
@@ -161,10 +177,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         println!("At the best rate: {}", outcome.first_line);
     }
     println!("{conclusion}\n{}", out.join("report.html").display());
-    if !is_clean {
-        println!("FAILED: records were lost, duplicated, reordered or changed in a trial.");
-    }
     ensure!(!is_interrupted, Interrupted);
+    let is_clean = broken.is_none();
     let is_machine_to_blame = found.is_none() && blame.is_some();
     if is_clean && (is_machine_to_blame || has_too_few) {
         return Ok(Status::Unknown);
@@ -196,24 +210,46 @@ fn bisect(
 
 fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Objective) -> Trial {
     let totals = &measured.samples.totals;
-    let acknowledged = measured.per_second(scenario);
     let reached = totals.response.at(objective.quantile);
 
-    // Random arrivals can stay below the offered rate. The margin is for the records in flight at the end.
-    let due = totals.due as f64 / (scenario.seconds - scenario.warm_up_seconds);
-    let fell_behind =
-        totals.unsent > 0 || !measured.is_all_acknowledged() || acknowledged < due * 0.97;
+    // A distant broker answers the last record late too, although it has no backlog.
+    let seconds = scenario.seconds - scenario.warm_up_seconds;
+    let late_seconds = measured.samples.seconds_of(scenario) - seconds;
+    let late_seconds_max = (LATE_SHARE_MAX * seconds).max(objective.nanos as f64 / 1e9);
+    let has_refused = !measured.is_all_acknowledged();
+    let fell_behind = totals.unsent > 0 || has_refused || late_seconds > late_seconds_max;
+
+    let has_anomalies = !measured.is_clean();
+    let machine = &measured.conditions;
+    let disturbance = machine.disturbance(&scenario.bounds);
+    let is_near = !has_refused && objective.is_within_disturbance(reached, machine);
     Trial {
         offered,
-        acknowledged,
+        acknowledged: measured.per_second(scenario),
         p50: totals.response.at(0.5),
         p99: totals.response.at(0.99),
         reached,
-        meets: reached < objective.nanos && !fell_behind,
+        meets: reached < objective.nanos && !fell_behind && !has_anomalies,
         fell_behind,
-        steal_percent: measured.conditions.steal_percent,
-        disturbance: measured.conditions.disturbance(&scenario.bounds),
-        bench_limit: measured.conditions.bench_limit(),
+        has_anomalies,
+        may_be_the_machine: disturbance.is_some() && is_near,
+        steal_percent: machine.steal_percent,
+        disturbance,
+        bench_limit: machine.bench_limit(),
+    }
+}
+
+impl Trial {
+    fn result(&self) -> &'static str {
+        if self.has_anomalies {
+            "FAILED its verification"
+        } else if self.fell_behind {
+            "fell behind"
+        } else if self.meets {
+            "meets it"
+        } else {
+            "misses it"
+        }
     }
 }
 
@@ -223,7 +259,7 @@ fn blame(trials: &[Trial], objective: Objective, floor: &[(f64, u64)]) -> Option
     if limit.bench_limit.is_some() {
         return limit.bench_limit.clone();
     }
-    if let Some(disturbance) = &limit.disturbance {
+    if let Some(disturbance) = limit.disturbance.as_ref().filter(|_| limit.may_be_the_machine) {
         return Some(format!(
             "The machine may be to blame: it disturbed both trials at {} per second \
              ({disturbance}). Repeat the sweep when it is quiet.",
@@ -241,18 +277,13 @@ fn blame(trials: &[Trial], objective: Objective, floor: &[(f64, u64)]) -> Option
 }
 
 fn row(trial: &Trial, objective: Objective) -> [String; 7] {
-    let meets = match (trial.meets, trial.fell_behind) {
-        (true, _) => "yes",
-        (false, true) => "fell behind",
-        (false, false) => "no",
-    };
     [
         thousands(trial.offered),
         thousands(trial.acknowledged),
         show(trial.p50),
         show(trial.p99),
         format!("{} of {}", show(trial.reached), show(objective.nanos)),
-        meets.into(),
+        trial.result().into(),
         trial.disturbance.clone().unwrap_or_else(|| "quiet".into()),
     ]
 }
@@ -278,7 +309,9 @@ fn render(title: &str, conclusion: &str, report: &Report<'_>, table: &Table) -> 
         page::escape(title),
         page::banner(
             conclusion,
-            report.best_per_second.is_none() || report.machine_to_blame.is_some()
+            report.best_per_second.is_none()
+                || report.machine_to_blame.is_some()
+                || trials.iter().any(|trial| trial.has_anomalies)
         ),
         page::throughput(points(|trial| trial.acknowledged)).render(),
         page::latency_by_load(points(|trial| trial.p50 as f64), points(|trial| trial.p99 as f64))
@@ -303,6 +336,7 @@ mod tests {
     fn machine_is_blamed_for_a_disturbed_limit_or_a_floor_above_the_objective() {
         let trial = |meets, steal_percent| Trial {
             meets,
+            may_be_the_machine: true,
             disturbance: Machine { steal_percent, ..Machine::default() }
                 .disturbance(&Bounds::default()),
             ..Trial::default()
@@ -314,6 +348,9 @@ mod tests {
         assert_eq!(blame(&[trial(true, 9.0), trial(false, 0.0), trial(false, 9.0)], 50), None);
         assert!(blame(&[trial(false, 0.0)], 200).unwrap().contains("bare loop"));
         assert_eq!(blame(&[trial(false, 0.0)], 50), None);
+
+        let far_off = Trial { may_be_the_machine: false, ..trial(false, 9.0) };
+        assert_eq!(blame(&[far_off], 50), None);
     }
 
     #[test]

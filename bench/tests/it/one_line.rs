@@ -184,6 +184,30 @@ fn threads_send_a_compressed_payload_to_slow_consumers_and_all_of_it_is_verified
 }
 
 #[test]
+fn load_that_cannot_run_as_described_is_refused_by_name() {
+    let folder = tempfile::tempdir().unwrap();
+    let refuses = |line: &str, reason: &str| {
+        let mut command = bench(&words(line));
+        command.current_dir(folder.path());
+        fails(command, reason);
+    };
+    refuses("sweep --objective p99<1s --within-percent=-1", "--within-percent");
+    refuses("sweep --objective p99<1s --from 100 --to 50", "--to");
+    refuses("run --in-flight 4000000000", "`schedule.in_flight`");
+    refuses("compare own own --scenario spike", "does not measure the spike");
+
+    let steady = "title = 't'\nseconds = 12\nschedule = { kind = 'constant', per_second = 10 }\n";
+    let freeze = "{ what = 'freeze', at_seconds = 5, for_seconds = 3 }";
+    for (keys, reason) in [
+        (format!("faults = [{freeze}, {freeze}]"), "must not overlap"),
+        ("readers.catch_up_at_seconds = 20".to_owned(), "`readers.catch_up_at_seconds`"),
+    ] {
+        std::fs::write(folder.path().join("mine.toml"), format!("{steady}{keys}")).unwrap();
+        refuses("run mine.toml", reason);
+    }
+}
+
+#[test]
 fn sweep_takes_the_options_of_run() {
     let Some((_machine, folder)) = machine::shared() else { return };
     let line = "sweep --objective p50<100s --from 50 --to 50 --size 300 --duration 500ms";

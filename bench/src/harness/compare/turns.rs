@@ -10,6 +10,7 @@ use corelog_protocol::random::Random;
 use corelog_rig::interrupt::Interrupted;
 use corelog_rig::run::Measured;
 use corelog_rig::scenario::Scenario;
+use corelog_rig::schedule::Plan;
 use corelog_rig::verdict::{BLOCKS_MIN, Block, Pairing};
 
 use super::{Noise, Sides, are_too_many, quiet};
@@ -149,6 +150,15 @@ impl Side {
         let file = if is_scenario { given } else { &arguments.scenario };
         let mut scenario = scenario::read(file)?.as_trial(arguments.seconds);
         scenario.check().context(file.to_owned())?;
+        if let Plan::Spike { at_seconds, for_seconds, .. } = scenario.schedule {
+            let end = at_seconds + for_seconds;
+            ensure!(
+                end <= scenario.seconds && end > scenario.warm_up_seconds,
+                "{file}: a turn of {} s does not measure the spike, which ends at {end} s: \
+                 give --seconds {end}, or compare two results of `run`",
+                scenario.seconds
+            );
+        }
 
         let mut name = format!("{}, {}", stem(given), scenario.title);
         let is_b = letter == 'B';
