@@ -30,7 +30,10 @@ pub struct Assessment {
 impl Cleaner {
     /// True if the segment has to stay as it is, however little of it is alive.
     fn is_pinned(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
-        // The active segment's checkpoint must be durable before an older one goes.
+        // The reasons, in order: the active segment's first checkpoint is not durable, so recovery
+        // needs the older segments. The segment has uncommitted entries (`None` sorts below every
+        // LSN). Its file is being written. The shard still needs its entries for a replay. A
+        // restore point has still to upload it.
         cx.segments.active().is_none_or(|active| active.durable_position == COMMITS_START)
             || cx.committed_end < Some(sealed.end_lsn)
             || cx.writer.is_in_flight(sealed.file)
@@ -108,8 +111,9 @@ impl Cleaner {
             cx.common.config.ticks(2 * WAIT_TICKS * kept_bytes / file_bytes)
         };
 
-        // A rewrite would fail at a corrupt entry, but does not read a segment in which all has
-        // expired.
+        // A segment that reaches beyond the latest lane checkpoint (`cleanable_end`) keeps all
+        // entries from there on, so only strict records justify its rewrite. A rewrite would fail
+        // at a corrupt entry, but does not read a segment in which all has expired.
         let is_corrupt = cx.damage.next_corrupt(first_lsn).is_some_and(|lsn| lsn < end_lsn);
         let is_possible = self.may_rewrite(cx, sealed)
             && (end_lsn <= cx.cleanable_end || superseded.is_strict)
@@ -138,8 +142,11 @@ impl Cleaner {
 
 /// Estimates the size of a segment after a rewrite.
 fn kept_bytes(sealed: &SealedSegment, superseded_bytes: u64) -> u64 {
+    // Stuck bytes have expired, but share a batch with live records, so the last rewrite had to
+    // keep them. They count as alive until the whole segment has expired.
     let stuck = if sealed.expired_bytes < sealed.batch_bytes { sealed.stuck_bytes } else { 0 };
     let dead = (sealed.expired_bytes - stuck + superseded_bytes).min(sealed.batch_bytes);
+    // A segment that was never rewritten keeps just its live batches.
     if sealed.replaces_through.is_none() {
         return sealed.batch_bytes - dead;
     }

@@ -46,7 +46,8 @@ impl Erasure {
 
     fn is_tainted(&self, sealed: &SealedSegment, partitions: &Partitions) -> bool {
         let is_deleted = |id| partitions.get(id).is_some_and(|partition| partition.deleted);
-        // A rewrite always makes a new file.
+        // `replaces_through` is set if the cleaner has written the segment. Such a file is always
+        // new, so only batches of a deleted partition can taint it.
         sealed.replaces_through.is_none() && self.may_be_reused(sealed.sequence)
             || sealed.parts.iter().any(|part| is_deleted(part.partition))
     }

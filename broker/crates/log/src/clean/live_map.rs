@@ -49,6 +49,8 @@ impl LiveMap {
 
     /// The reader has passed this entry.
     pub fn on_entry(&mut self, header: &EntryHeader) {
+        // Open the stretches that begin at or before this entry. Then close the stretch of the
+        // entry's partition, if this batch has its last offset.
         while let Some(stretch) = self.ahead.pop_if(|stretch| stretch.first_lsn < header.next_lsn())
         {
             self.open.insert(stretch.partition, stretch.end_offset);

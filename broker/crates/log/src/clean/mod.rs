@@ -159,7 +159,8 @@ impl Cleaner {
         }
         self.watch_space(cx);
 
-        // Only the header of a rewritten segment tells recovery to ignore the files that it replaces. So they go first.
+        // The files of replaced segments must be gone before the next rewrite. Only the header of
+        // their replacement tells recovery to ignore them.
         if !self.removals.is_empty() {
             return;
         }
@@ -214,9 +215,12 @@ impl Cleaner {
 
     /// Gives up spare files that other lanes may need, and polls the free space while this lane has files to give back.
     fn watch_space(&mut self, cx: &mut CleanContext<'_, '_>) {
+        // Spare files whose time ends by `until` are discarded. So `NEVER` discards all of them.
         let until = if self.is_space_low { Monotonic::NEVER } else { cx.io.now.monotonic };
         cx.segments.preparer.discard_spares(cx.common, cx.io, until);
 
+        // The lane may have space to give back if it has a spare file or two sealed segments. With
+        // a bucket, one sealed segment is enough.
         let has_more = cx.segments.preparer.has_spares()
             || cx.segments.sealed().len() > usize::from(cx.common.config.bucket.is_none());
         if cx.common.config.has_topics()
@@ -283,7 +287,9 @@ impl Cleaner {
             return rewrite.stage() == Stage::Discarded;
         }
 
-        // The rewrite may have begun before the cut of a restore point.
+        // The new file is complete, but the swap may have to wait. A restore point (a backup in the
+        // bucket) may have begun during the rewrite, and still has to upload the old segments.
+        // Reads go on during that wait.
         let sequences = rewrite.sequences().clone();
         let mut old = cx.segments.sealed().range(cx.segments.indexes_of(&sequences));
         if old.clone().any(|sealed| self.waits_for_cut(cx, sealed)) {

@@ -51,8 +51,9 @@ pub fn choose_run(
 
     // Merging small files keeps the number of open files low.
     let mut joins = |next: &Candidate| {
-        // A small neighbor that is not due may join if the run still frees three quarters of its
-        // files.
+        // `joins` adds a neighbor to the run's totals if it returns true. A neighbor that is not
+        // due may join if it is tiny. It may also join if it is small, the run already copies a
+        // fair amount, and the run still frees three quarters of its files.
         let is_paid_for = kept > tiny_bytes / 4
             && next.file_bytes <= segment_bytes / 4
             && 4 * (kept + next.kept_bytes) <= total + next.file_bytes;

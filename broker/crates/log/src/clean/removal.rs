@@ -63,6 +63,8 @@ impl Removals {
     /// Begins the next removal, if none is in progress.
     pub fn advance(&mut self, common: &mut Common, io: &mut Io<'_>) {
         if let (None, Some(next)) = (self.step, self.queue.front()) {
+            // A void segment may go only when the name of the file that voids it is durable. So the
+            // folder is synced first.
             let step = if next.is_void { Step::SyncingBefore } else { next.first_step() };
             self.order(common, io, step);
         }

@@ -169,6 +169,8 @@ impl Rewrite {
         let run = Run { sequences, lsns, file, file_bytes: 0, nonce, rewrites };
 
         // A segment in which all has expired becomes a gap without being read.
+        // The exception is a segment that reaches beyond `cleanable_end`, the latest lane
+        // checkpoint: all entries from there on survive.
         let with_survivors =
             cx.segments.sealed().range(indexes).filter(|sealed| {
                 !sealed.is_expired(cx.partitions) || sealed.end_lsn > cleanable_end
@@ -271,6 +273,7 @@ impl Rewrite {
             }
             cx.io.memory.release(slot);
         }
+        // Each segment's footer is ordered only once. The next call finds it in `footer_slot`.
         if self.mapped.replace(sealed.sequence) == Some(sealed.sequence) {
             return None;
         }
@@ -322,7 +325,8 @@ impl Rewrite {
         }
 
         match self.source.next() {
-            // Entries have expired since the first pass, and the rest happens to need more padding.
+            // Blocks that are still ready here do not fit the file that the first pass has
+            // measured. Entries have expired since, and the rest happens to need more padding.
             _ if !self.output.ready.is_empty() => self.discard(),
             Some(from) => self.read(cx, from),
             None if is_written => self.stage = Stage::Rename,
@@ -447,6 +451,7 @@ impl Rewrite {
             && header.lsns().contains(&lsn)
             && epochs.of(lsn) == Some(header.epoch)
             && is_possible(&header);
+        // The mark of a lost entry keeps the original header, so its body fails the checksum.
         match header.check_body(body) {
             Ok(()) if is_same => counts.filled += 1,
             Err(_) if is_same && header.is_lost(body) => counts.marked_lost += 1,

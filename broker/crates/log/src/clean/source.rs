@@ -148,7 +148,9 @@ impl Source {
                     Piece::new(piece.slot, at + ENTRY_HEADER_BYTES, header.body_len as usize);
                 at += header.entry_bytes();
 
-                // The next read repeats all entries from the first undecided one on.
+                // A costly batch (compressed or large) is undecided until the helper thread has
+                // thinned it. From the first such batch on, this loop only collects copies for that
+                // thread. `range.start` stays there, so the next read repeats these entries.
                 let bytes = cx.io.memory.piece(body);
                 let fate =
                     if costly.is_empty() { self.fate(cx, &header, bytes) } else { Fate::Undecided };
@@ -191,6 +193,8 @@ impl Source {
         if let Pass::First { live_map, surviving } = &mut self.pass {
             surviving.extend(survivors);
             let next = live_map.as_ref().and_then(LiveMap::next_live_lsn);
+            // Skip ahead to the next live batch. Never skip past `cleanable_end`, from where all
+            // entries survive, or past an undecided batch, which must be read again.
             if let Some(next) = next.map(|next| next.min(range.end))
                 && next <= self.cleanable_end
                 && costly.is_empty()
@@ -238,7 +242,9 @@ impl Source {
             }
         }
 
-        // The last batch stays, even without records. It leads consumers and followers to the end of the partition.
+        // An emptied batch is dropped, with two exceptions. The last batch below the compaction
+        // point leads consumers and followers to the end of the partition. The mark of a batch that
+        // is lost on all replicas tells readers of the loss.
         let is_last = next_offset >= self.committed.compacted_end(header.partition);
         if !is_last
             && !header.is_lost(body)

@@ -71,8 +71,8 @@ impl<'i> CleanContext<'_, 'i> {
             let at = self.partitions.ensure_at(new.parts[part].partition);
             self.partitions.add_bytes(at, new.parts[part].bytes);
 
-            // A log start may lie inside a batch. Those expired bytes must not cause one rewrite
-            // after another.
+            // A log start may lie inside a batch, which the rewrite then had to keep whole. Its
+            // expired bytes are noted as stuck, or they would cause one rewrite after another.
             let is_all_expired = new.count_expired(&mut self.partitions.list[at as usize]);
             if !is_all_expired {
                 new.stuck_bytes += new.parts[part].expired_bytes;

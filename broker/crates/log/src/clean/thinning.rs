@@ -63,6 +63,7 @@ impl Thinner {
         if superseded_in(header, superseded).is_empty() {
             return Some(Thinned::Unchanged);
         }
+        // Only the helper thread thins this batch. Without its result, the caller must offload.
         self.finished.remove(&header.lsn)
     }
 
@@ -128,7 +129,8 @@ fn thin(
         // Nothing was removed, or the batch has grown too large by its new compression.
         Ok(_) => Thinned::Unchanged,
         Err(_) => {
-            // The fault may have shown only in the last byte.
+            // The batch cannot be decoded, and stays as it is. Finding that out may have cost a
+            // whole decompression, so the batch uses up the task's budget.
             *bytes += TASK_BYTES;
             Thinned::Unchanged
         }

@@ -154,7 +154,9 @@ impl Compactor {
             return None;
         }
 
-        // A follower reports one number for the whole lane, so the slowest partition decides.
+        // A follower reports one number for the whole lane, so the slowest partition decides. If no
+        // partition has a strict round left, the answer is `checkpoint_end`: the highest number
+        // that a round can have so far.
         let unfinished = image.compactions.iter().filter_map(|point| {
             let progress = self.partitions.get(&PartitionId(point.partition));
             let purged = progress.map_or(0, Progress::purged_round);
@@ -234,6 +236,8 @@ impl Compactor {
             self.gathered_round = image.checkpoint_end;
         }
 
+        // A round that should share the rewrite is not scanned yet. Hide the strict flags from the
+        // cleaner for this tick: `sum_by_segment` sets them again at the next one.
         if due_round.is_some_and(|round| round <= self.gathered_round) {
             for sum in self.by_segment.values_mut() {
                 sum.is_strict = false;

@@ -149,6 +149,8 @@ impl Progress {
         /// A rewrite may end the lane's active segment. All partitions share the ends of these steps, and so the rewrites.
         const STEP_MS: u64 = 30_000;
 
+        // `rewrite_every_ms` is the topic's `segment.ms`. Periods count from the Unix epoch, and
+        // `since_round_ms` leads from the time of the last round to that of a new one.
         let Some(every_ms) = policy.rewrite_every_ms else { return false };
         let period_ms = ((every_ms / STEP_MS).max(1) * STEP_MS).cast_signed();
         let is_new_period =
@@ -187,6 +189,8 @@ impl Progress {
         let new_bytes = partition.bytes.saturating_sub(scanned_bytes);
         let is_dirty = 1_000 * new_bytes >= u64::from(dirty_permille_min) * partition.bytes
             || partition.log_start.0 >= self.findings.end;
+        // Rounds are also a quarter of the least lag apart, so that more records have become old
+        // enough to take part.
         let has_cooled_down = now >= self.cooldown_end && since_last_ms >= lag_ms_min / 4;
         has_new && is_dirty && has_cooled_down
     }

@@ -1,7 +1,8 @@
 //! The leader's side of compaction: decides when a partition begins its next round. The result is a
 //! list of points for the next lane checkpoint. No state changes here.
 //!
-//! Most rounds begin because enough records are new. The others are purges, for one of two reasons.
+//! A round begins because enough records are new, because `segment.ms` has passed while many are
+//! superseded (`plan_by_key`), or as a purge. A purge has one of two reasons.
 //!
 //! **Tombstones.** If a tombstone left before the value that it deletes, a replica that was away
 //! could bring that value back. So tombstones pass three states:
@@ -135,7 +136,9 @@ impl RoundPlanner<'_> {
                 point.tombstones = Tombstones::None;
                 begins_round = true;
             }
-            // A crowded lane cannot wait. Tombstones in their grace period begin it again.
+            // The lane's table of transactions is half full, so its aborted ranges cannot wait. A
+            // point has only one state: tombstones in their grace period join this purge, and get a
+            // new grace period after it.
             Tombstones::None | Tombstones::InGrace { .. }
                 if self.wants_purge(partition, purge_end) =>
             {
@@ -145,7 +148,9 @@ impl RoundPlanner<'_> {
             _ => {}
         }
 
-        // In Kafka such records would go with the partition's own segment. The lane's may stay open for much longer.
+        // Kafka can compact superseded records once `segment.ms` has rolled their segment. A lane's
+        // segment is shared by its partitions, and may stay open much longer. So once in each
+        // `segment.ms`, a strict round is forced if the superseded share reaches the dirty ratio.
         let is_rewrite_due = progress.is_rewrite_due(policy, point.time_max..time_max);
         if begins_round || is_rewrite_due {
             self.begin_round(point, partition, time_max);
@@ -222,7 +227,8 @@ impl RoundPlanner<'_> {
     /// The latest round whose superseded records no replica has any more.
     fn purged_everywhere(&self, progress: &Progress) -> u64 {
         if self.bucket.is_uploading {
-            // The upload may have read such records, and looks up their aborted ranges at its end.
+            // Round 0 lets no purge end. The upload may have read aborted records, and looks up
+            // their ranges only at its end.
             0
         } else if self.config.replicated {
             progress.purged_round().min(self.compactor.purged_by_followers)
@@ -251,7 +257,8 @@ pub fn move_points(
         let stage =
             |points: &UpkeepImage| points.compaction(range.partition).map(|point| point.tombstones);
         match stage(&old) {
-            // The purge has ended, so no replica has aborted records below its end.
+            // The purge has ended, so no replica has aborted records below `end`. A range stays
+            // only if it reaches `end`, or if the bucket has its records and not yet its marker.
             Some(Tombstones::Purging { end, .. }) if stage(&old) != stage(&image.upkeep) => {
                 range.last.0 >= end || bucket.needs_range(range)
             }

@@ -312,7 +312,9 @@ impl Scan {
             return None;
         }
 
-        // The scan ends at the first batch that is younger than the least lag, unless a purge has to reach further.
+        // A scan by key ends at the first batch that is younger than the least lag. The exception
+        // is `is_purged`: a running purge covers the batch, so the scan must go on. The batch's
+        // time is first corrected for jumps of the leader's clock.
         let time = corrected_time(
             &cx.tail.upkeep.clock_steps,
             header.lsn,
@@ -329,6 +331,7 @@ impl Scan {
             return None;
         }
 
+        // Findings are counted by segment. A batch in no sealed segment belongs to the active one.
         let sealed = cx.segments.sealed_with(header.lsn).map(|sealed| sealed.first_lsn);
         let segment = sealed
             .or(cx.segments.active_first_lsn())
@@ -338,7 +341,9 @@ impl Scan {
             self.findings.clean_bytes += header.entry_bytes() as u64;
         }
 
-        // The ranges below a committed point are complete, also on a follower that is receiving gaps.
+        // The lane knows every aborted range below a committed point. That holds also on a follower
+        // that gets gaps in place of cleaned entries, since the point's checkpoint lists the
+        // ranges.
         let is_aborted = cx
             .tail
             .transactions
@@ -349,7 +354,8 @@ impl Scan {
             return None;
         }
         let is_aborted = is_aborted && !is_planted(Bug::AbortedRecordSupersedes);
-        // The last batch below a point stays without its records, and has nothing left to remove.
+        // An aborted batch goes as a whole. An empty one has nothing left to remove: the cleaner
+        // keeps the last batch below a point even without records.
         if is_aborted && BatchHeader::decode(body).is_ok_and(|batch| batch.record_count > 0) {
             self.findings.remove_batch(header, segment);
             return None;
@@ -426,8 +432,12 @@ impl Scan {
             Goal::RemovedJobs(removed) => removed.contains(header.base_offset),
             Goal::ListOfJobs { .. } | Goal::AbortedRecords(_) => false,
         };
+        // A marker that is not due counts as a tombstone. In a topic with keys, the leader then
+        // begins a purge, and later moves `tombstone_end` past the marker.
         self.findings.has_tombstones |= !is_due;
-        // The last batch below a point would stay without its record, and not every client reads such a marker.
+        // The cleaner empties the last batch below a point instead of dropping it, and not every
+        // client can read an empty marker. A marker with a listed range stays too: clients end the
+        // range at it.
         let is_last = header.next_offset().0 >= self.point.end;
         if !is_last && is_due && !is_listed {
             self.findings.remove_batch(header, segment);

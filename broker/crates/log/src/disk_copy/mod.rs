@@ -213,6 +213,8 @@ impl DiskCopy {
                     DiskOrder::Open { file, place: name::manifest(self.to, lane) },
                 ]);
             }
+            // The last planned write was a manifest, and it is durable now. A copy without entries
+            // (`Abandoning`) needs no more than that to be complete.
             Stage::Abandoning | Stage::ListingSegments => self.end(CopyState::Complete),
             Stage::Running | Stage::AwaitingStop | Stage::Ending(_) => {}
         }

@@ -59,6 +59,7 @@ impl Original<'_> {
                 }
                 // The segment's last commits or its footer may be in flight.
                 _ if !is_final && self.writer.is_in_flight(sealed.file) => (0, 0..0),
+                // The footer is still to be written, so only the commits can be copied now.
                 IndexLocation::Memory if !is_final => (sealed.commits_end, 0..0),
                 // Recovery walks such a segment, and needs the traces of damaged commits behind the last one.
                 _ => (sealed.file_bytes, 0..0),

@@ -88,8 +88,10 @@ impl CheckpointImage {
         for point in &mut self.upkeep.compactions {
             shift(&mut point.time_max);
             if let Tombstones::InGrace { since, .. } = &mut point.tombstones {
-                // A jump back may undo a jump forward that counted as downtime, and so shifted
-                // nothing. Shifting `since` back would then shorten the grace period.
+                // `since` is when the grace period of these tombstones began. A jump back of the
+                // clock may only undo a jump forward that counted as downtime, and so shifted
+                // nothing. Moving `since` back would then end the period early. So it follows only
+                // jumps forward, and is capped at the new time.
                 *since = since.saturating_add(jump_ms.max(0)).min(new_time);
             }
         }

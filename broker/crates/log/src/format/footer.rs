@@ -232,7 +232,8 @@ pub fn decode(trailer: &Trailer, image: &[u8], file_bytes: u64) -> Option<Segmen
     aligned.extend_from_slice(image);
     let index = rkyv::from_bytes::<SegmentIndex, rancor::Error>(&aligned).ok()?;
 
-    // There is one page for each partition, and the lane page. All but their checksums is points.
+    // There is one page for each partition, and one for searches by LSN. Each ends with a seal: its
+    // number and checksum. All other bytes of the pages are points.
     let seal_bytes = pages::start_of(index.partitions.len() + 1, 0);
     let point_count = (trailer.pages_bytes as usize).checked_sub(seal_bytes)? / pages::POINT_BYTES;
     index.is_sane(file_bytes, point_count).then_some(index)

@@ -17,6 +17,8 @@ use super::commit_header::{COMMIT_HEADER_BYTES, CommitHeader, MAGIC};
 #[cold]
 pub fn entry_header(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<EntryHeader> {
     let mut bytes: [u8; ENTRY_HEADER_BYTES] = *bytes.first_chunk()?;
+    // Compare the fields whose values are known: magic number, version, LSN, lane, three zero bytes
+    // and batch format. That rejects most bytes before the costly trial of every bit.
     let wrong = wrong_bits(&bytes[..2], &ENTRY_MAGIC.to_le_bytes())
         + wrong_bits(&bytes[2..3], &[ENTRY_VERSION])
         + wrong_bits(&bytes[20..28], &lsn.0.to_le_bytes())

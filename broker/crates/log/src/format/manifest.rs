@@ -59,6 +59,7 @@ impl Manifest {
             }
         }
         if self.segments.len() > RANGES_MAX {
+            // Keep the oldest range and the newest ones, and drop the excess between them.
             self.segments.drain(1..=self.segments.len() - RANGES_MAX);
         }
     }

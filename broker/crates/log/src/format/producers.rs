@@ -128,6 +128,7 @@ impl Pair {
                 self.older[0] = previous;
                 self.older_count = (self.older_count + 1).min(REMEMBERED as u8 - 1);
             }
+            // The producer has a new epoch, or its previous batch is too far back to store.
             None => self.older_count = 0,
         }
         self.epoch = epoch;

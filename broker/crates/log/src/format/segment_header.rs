@@ -72,6 +72,7 @@ impl SegmentHeader {
         let bound = self.unreplaced.unwrap_or_default();
         put(&mut bytes, 88, &bound.epoch.0.to_le_bytes());
         put(&mut bytes, 96, &bound.end.0.to_le_bytes());
+        // Stored plus one, so that 0 can mean `None`.
         put(&mut bytes, 104, &self.replaces_through.map_or(0, |last| last + 1).to_le_bytes());
         put(&mut bytes, 112, &self.rewrites.to_le_bytes());
         let crc = crc32c(&bytes[..CRC_COVERED_BYTES]);
@@ -117,6 +118,8 @@ impl SegmentHeader {
             replaces_through: u64_at(bytes, 104).checked_sub(1),
             rewrites: u32_at(bytes, 112),
         };
+        // A checksum does not stop forged bytes, so numbers that could overflow are refused. The
+        // end of `unreplaced` may also be `u64::MAX`, which means "unknown".
         let is_possible = header.sequence < POSITION_MAX
             && header.epoch.0 < POSITION_MAX
             && header

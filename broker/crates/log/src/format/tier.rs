@@ -200,6 +200,8 @@ impl TierImage {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (_, mut reader) = Reader::new(bytes, FORMAT)?;
         let mut image: Self = reader.get()?;
+        // Items follow the image, each behind a partition id. A real id introduces that partition's
+        // `evicted_times`. The two marks are ids that no partition has.
         while !reader.is_at_end() {
             match reader.get()? {
                 GAP_MARK => _ = image.gaps.insert(reader.get()?, reader.get()?),

@@ -29,6 +29,8 @@ pub fn read_partition(
     let mut bytes = 0;
     let mut run: Option<Piece> = None;
     for entry in partition.cached.range(first..) {
+        // The read stops in front of a batch that is marked as lost. The next read begins there,
+        // and the caller then reports the loss.
         let is_enough = bytes > 0 && bytes + entry.len > bytes_max;
         let Some(commit) = cache.get(entry.commit) else { break };
         if entry.next > offsets.end || is_enough || entry.is_lost {
@@ -127,6 +129,8 @@ fn part_of(
     let mut start = None;
     while let Ok(header) = EntryHeader::decode(bytes.get(at as usize..)?) {
         let len = header.entry_bytes() as u32;
+        // A *local* entry is one that a replica writes only for itself. The piece never begins with
+        // one, but includes later ones, which the follower skips.
         let is_skipped = header.is_before(from) || header.is_local() && start.is_none();
         if !is_skipped {
             let begin = *start.get_or_insert(at);

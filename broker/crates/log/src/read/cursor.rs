@@ -218,7 +218,9 @@ impl SegmentCursor {
         let at = (self.position - part.position) as usize;
         let bytes = &memory.bytes(part.slot)[at..part.bytes as usize];
         let is_last = part_end >= self.end_position;
-        // A search needs a whole block and one header more, since a header may cross the end of the block.
+        // A thorough read searches damaged blocks for its entry (`searched`). That needs a whole
+        // block and one header more, since a header may cross the end of the block. Within the
+        // part's first block, reading again would start at the same place.
         let is_search_short = bytes.len() < BLOCK_BYTES + ENTRY_HEADER_BYTES && at >= BLOCK_BYTES;
         if selection.searched().is_some() && is_search_short && !is_last {
             return self.need_more();
@@ -263,6 +265,8 @@ impl SegmentCursor {
         }
         let body = &bytes[ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + header.body_len as usize];
         if header.check_body(body).is_err() && !is_planted(Bug::BodyChecksumNotChecked) {
+            // A batch that is lost on all replicas has a mark in place of its body, which fails the
+            // checksum too. A consumer's read ends there, but a follower copies it.
             let end = match header.is_lost(body) {
                 true => selection.on_marked_lost(&header),
                 false => Some(selection.on_corrupt(&header)),
@@ -353,6 +357,8 @@ impl SegmentCursor {
         header: &EntryHeader,
     ) -> Step<S::End> {
         let entry_bytes = header.entry_bytes() as u64;
+        // If the read has entries already, `end` returns them and ignores the reason, so the next
+        // read gets this entry. The entry is corrupt only if it reaches beyond the readable part.
         if self.found_bytes > 0 || self.position + entry_bytes > self.end_position {
             return self.end(selection.on_corrupt(header));
         }

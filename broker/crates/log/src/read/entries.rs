@@ -52,10 +52,13 @@ impl Selection for EntrySelection {
     fn choose(&mut self, header: &EntryHeader, found_bytes: u32) -> Choice<Lsn> {
         let is_first = found_bytes == 0;
         let is_snapshot = self.scope == Scope::Snapshot;
+        // An answer never begins with a local entry, except for a snapshot: that is the local
+        // checkpoint in front of `from`.
         if header.is_before(self.from) || header.is_local() && is_first && !is_snapshot {
             return Choice::Skip;
         }
         let is_checkpoint = header.is_local() && header.kind == EntryKind::Checkpoint;
+        // The snapshot is missing, so the read reports `from` as unreadable.
         if is_snapshot && is_first && !is_checkpoint {
             return Choice::End(self.from);
         }
@@ -75,6 +78,8 @@ impl Selection for EntrySelection {
     }
 
     fn on_missing(&mut self, next: Lsn, found: Lsn) -> Option<Lsn> {
+        // The entries from `next` up to `found` are missing. That ends the read only if one of them
+        // was requested; `None` lets the read go on.
         let missing = next.max(self.from);
         (found > missing).then_some(missing)
     }

@@ -42,6 +42,8 @@ impl Reads {
             return Some(commit_start as u32 + entry.start);
         }
 
+        // The batch is not in the tail cache. Its position is then known only if the latest read of
+        // a single partition from the disk has returned it.
         let key_of = |batch: &BatchPosition| (batch.partition, batch.base);
         let at = self.latest_positions.binary_search_by_key(&(partition.id, base), key_of).ok()?;
         Some(self.latest_positions[at].position)

@@ -167,6 +167,8 @@ impl Gather {
             let Some(number) = sealed.page_of(want.partition) else { continue };
             let Some(blocks) = blocks_of(sealed, number..number + 1) else { continue };
 
+            // Extend the previous read if this page touches its blocks, and the read either does
+            // not grow or stays within `READ_BYTES_MAX`.
             if let Some((previous, read)) = self.unordered.back_mut().zip(reads.back_mut())
                 && blocks.start <= previous.end
                 && blocks.end <= previous.end.max(previous.start + READ_BYTES_MAX)
@@ -225,6 +227,8 @@ impl Gather {
                     }
                 }
                 Stage::Sieving(sieve, _) => {
+                    // After a failed read, or once the sieve is full or at its end, no later block
+                    // is of use. The batches that were found so far are kept.
                     if !is_usable || sieve.feed(cx.io.memory, order.part) != Halt::NeedsNextPart {
                         self.stop_reading();
                     }
@@ -356,6 +360,8 @@ impl Reads {
         if cx.is_closing {
             gather.stop_reading();
         }
+        // Nothing is left to read in this stage. If it has loaded index pages, the plan now lists
+        // the blocks with the batches. In the other stages `plan` does nothing.
         if gather.orders.is_empty() && gather.unordered.is_empty() {
             gather.plan(cx);
         }

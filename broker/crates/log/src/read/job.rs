@@ -70,6 +70,7 @@ impl Reads {
         let job = &self.jobs[at];
         let sequence = job.segment.sequence;
         if let Target::Lane(selection) = &job.target {
+            // The snapshot is the checkpoint at the start of the segment, so it needs no index.
             if selection.scope() == Scope::Snapshot {
                 return self.start_at(cx, at, None);
             }
@@ -231,6 +232,8 @@ impl Reads {
                 self.finish_lookup(cx, at, answer);
                 None
             }
+            // Only the index page is unreadable. The walk does without it, and starts at the
+            // segment's first commit.
             _ if job.needs_index => {
                 job.is_retried = false;
                 self.start_at(cx, at, None);
@@ -347,6 +350,8 @@ impl Reads {
                 let append_time = Some(corrected_time(steps, lsn, append_time, cx.io.now.wall.0));
                 self.finish_lookup(cx, at, Lookup::Found(Some(Located { offset, append_time })));
             }
+            // The entry at this offset is missing, and may be the answer. The search returns the
+            // offset without a time, so that the consumer skips no record.
             Finding::TimeUnknown(offset) => {
                 self.finish_lookup(
                     cx,

@@ -182,6 +182,9 @@ impl Load {
 
         let stored_bytes: u64 = wants.iter().map(|want| want.part_bytes).sum();
         let point_count: u64 = wants.iter().map(|want| u64::from(want.point_count)).sum();
+        // An index *point* locates some neighboring batches of one partition. Small points share
+        // their disk blocks with other partitions. The partitions then advance together, so that
+        // those blocks are not read twice.
         let keeps_together = stored_bytes < point_count * LARGE_POINT_BYTES;
 
         // The first partition that reaches its limit stops its neighbors too. Doubling the limits
@@ -212,6 +215,8 @@ impl Load {
     ) -> Option<(ReadableSegment, Vec<Want>)> {
         // The loop repeats only if the cleaner or another load has moved all partitions out of that segment.
         loop {
+            // Take the lowest segment from `first_sequence` on. The subtraction wraps for older
+            // segments, so they come last.
             let sequences = self.partitions.iter().map(|progress| progress.sequence);
             let sequence =
                 sequences.min_by_key(|sequence| sequence.wrapping_sub(self.first_sequence))?;
@@ -252,7 +257,9 @@ impl Load {
         let counted_bytes = if stop == Stop::Full { bytes.max(bytes_max) } else { bytes };
         self.bytes_left = self.bytes_left.saturating_sub(counted_bytes);
 
-        // If the gather had room left, the partitions that remain in its segment are full, or wait for a full one.
+        // `Exhausted` means that the gather had room left. So the partitions that remain in its
+        // segment are full, or wait for a full one, and leave the load. That does not hold if a
+        // later fetch has replaced the partitions meanwhile (`is_outdated`).
         let mut is_segment_done = false;
         if let Stop::Exhausted { barrier } = stop
             && !is_outdated

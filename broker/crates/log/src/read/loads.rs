@@ -51,6 +51,9 @@ impl Supply {
 
     /// Bytes to load for the fetch itself.
     fn needed_bytes(&self, fetch: &ColdFetch<'_>) -> usize {
+        // A fetch that has got any batch, or has some on the shelf, makes progress without a load.
+        // Otherwise the load is bounded by the reply, one gather, the partitions' limits, and the
+        // memory that the fetch may use.
         if self.stock_bytes > 0 || self.partitions.iter().any(|(cold, _)| cold.found_bytes > 0) {
             return 0;
         }
@@ -75,6 +78,8 @@ impl Supply {
 
         // The stock is refilled in large steps, but before it runs out.
         let is_low = self.stock_bytes < self.fetch_bytes(fetch).max(target_bytes / 2);
+        // Read ahead only for a consumer that reads on: it is known to (`is_sequential`), or the
+        // shelf has or had the batch just before one of its offsets.
         let continues = |cold: &ColdPartition| shelf.leads_to(cold.partition, cold.offset);
         let is_due = is_low
             && bytes >= REFILL_BYTES_MIN
@@ -123,6 +128,7 @@ impl Reads {
         }
 
         self.run_loads(cx);
+        // `None` if the load has ended already, or was not admitted: no event would wake the fetch.
         self.loads.iter().any(|load| load.id() == id).then_some(id)
     }
 

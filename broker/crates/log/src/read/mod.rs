@@ -180,6 +180,7 @@ impl Reads {
             self.jobs.iter().filter(|job| job.needs_index).map(|job| job.part.bytes as usize);
         let page_bytes: usize = self.gathers.iter().map(Gather::page_bytes).chain(of_walks).sum();
         let is_full = self.count() >= reads_max(config) || page_bytes > config.read_bytes_max;
+        // A segment is *held back* while it waits to be replaced, which needs all its reads to end.
         if is_full || self.is_held_back(cx, segment) {
             self.has_refused = true;
             return None;
@@ -335,7 +336,9 @@ impl Reads {
         };
         let first = selection.wanted();
 
-        // The times in the cache are sorted unless the clock has jumped.
+        // The append times in the tail cache are sorted unless the clock has jumped (`steps`). The
+        // cache alone has the answer if its oldest batch is too early, or if it reaches back to the
+        // first offset that may match.
         if let Some(oldest) = partition.cached.front().filter(|_| steps.is_empty())
             && (oldest.time < time || oldest.base <= first)
         {
@@ -406,6 +409,7 @@ impl Reads {
         let sealed = cx.segments.sealed_with_entries().next().map(ReadableSegment::from);
         let active = cx.segments.active().map(ReadableSegment::from);
         let Some(segment) = sealed.or(active) else { return LaneRead::AtEnd };
+        // The segment has no durable commit yet, so its checkpoint cannot be read.
         if segment.end_position == COMMITS_START {
             return LaneRead::Busy;
         }

@@ -86,6 +86,8 @@ impl PageCache {
         };
         cx.common.counters.index_pages_read += numbers.len() as u64;
 
+        // Drop older copies of these pages, then the least recently used extents until the budget
+        // holds. The new extent is counted but not listed yet, so it cannot be dropped here.
         self.remove_pages(cx.io.memory, sequence, numbers.clone());
         self.slot_bytes += cx.io.memory.capacity(piece.slot);
         while self.slot_bytes > cx.common.config.read_bytes_max

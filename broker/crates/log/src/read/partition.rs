@@ -119,7 +119,8 @@ impl Selection for PartitionSelection {
                 self.wanted = header.next_offset();
                 Choice::Skip
             }
-            // The offsets jump, and compaction does not explain it.
+            // The batch begins after the wanted offset. Compaction explains missing offsets only
+            // below `compacted_end`, so these are lost.
             Question::Records { compacted_end, .. }
                 if header.base_offset > self.wanted.max(compacted_end) =>
             {

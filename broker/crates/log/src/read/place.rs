@@ -158,6 +158,8 @@ fn skip_compacted(
     if offset >= compacted_end {
         return offset;
     }
+    // `Ok` means that a segment has the offset, so there is nothing to skip. `Err` has the next
+    // offset that a segment does have.
     let Err(next) = locate(segments, partition, offset) else { return offset };
     // The skipped offsets lie between the partition's previous part and the part at `next`. They
     // count as compacted only if that range has no missing segment and no incomplete index.
@@ -168,6 +170,7 @@ fn skip_compacted(
         lsn = sealed.end_lsn;
         match sealed.find(partition.id) {
             Some(part) if part.first >= next.0 => break,
+            // The range begins at this earlier part, so damage in older segments does not count.
             Some(_) => is_intact = is_whole,
             None => {}
         }

@@ -129,6 +129,8 @@ impl Plan {
 
         let mut file_bytes = 0;
         while let Some(Reverse(next)) = queue.pop() {
+            // The partition waits at the barrier. Its next point is not queued, so it gets nothing
+            // more in this plan.
             if u64::from(next.position) < barrier {
                 continue;
             }
@@ -141,9 +143,13 @@ impl Plan {
 
             let start = u64::from(point.position);
             let end = point.end();
+            // The sieve checks that a run ends with an entry of this partition. That is unknown if
+            // the point reaches beyond the readable part of the file.
             let last = (end <= file_end).then_some(want.partition);
 
             let offsets = want.offsets.start.max(Offset(point.offset))..end_offset;
+            // Estimate the wanted bytes of this point. The length of a point with a single offset
+            // is exact, and other points count with the partition's average per offset.
             let bytes = if point.offset < offsets.start.0 && offsets.start < want.compacted_end {
                 // Compaction may have removed the rest of this point, so the next one is needed too.
                 0

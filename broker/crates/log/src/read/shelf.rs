@@ -206,6 +206,8 @@ impl Shelf {
     ///
     /// `None`: the partition needs no load. The fetch has read it by itself, or asks for the same batches again and again.
     pub fn on_fetched(&mut self, now: Monotonic, cold: &ColdPartition) -> Option<Stock> {
+        // Find the offset of the consumer's next fetch. If this fetch has got batches, `serve` has
+        // noted their end in the first item. Without that note they did not come from the shelf.
         let mut next = cold.offset;
         if cold.found_bytes > 0 {
             let (_, first) = self.items.range(ending_after(cold.partition, next)).next()?;
@@ -235,6 +237,7 @@ impl Shelf {
             if item.start > stock.end {
                 break;
             }
+            // Count the item's bytes in proportion to its offsets from `stock.end` on.
             let weighted_bytes = u64::from(item.bytes).saturating_mul(key.end.0 - stock.end.0);
             stock.bytes += weighted_bytes.div_ceil(key.end.0 - item.start.0) as usize;
             stock.end = key.end;
@@ -318,6 +321,8 @@ impl Shelf {
         if self.fetched_ends.len() >= FETCHED_ENDS_MAX {
             self.fetched_ends.clear();
         }
+        // Remember one end of a lot that was fetched completely. `leads_to` then still recognizes
+        // its consumer as one that reads on.
         self.fetched_ends.extend(lot.keys.first().filter(|_| lot.unread_count == 0));
     }
 }

@@ -141,7 +141,8 @@ impl Sieve {
             self.carry = *last;
         }
         if halt == Halt::Full {
-            // The index has not failed the partitions whose turn has not come.
+            // A partition that is listed without batches counts as a failure of the index, and goes
+            // to the cursor. Here the read was merely full before its turn, so unlist it.
             self.found.retain(|batches| batches.bytes > 0);
         }
         halt
@@ -152,7 +153,9 @@ impl Sieve {
         let run = self.runs.front_mut().filter(|_| self.open_count > 0).ok_or(Halt::Ended)?;
         let position = run.bytes.start;
         if position + HEADER > run.bytes.end {
-            // If the run ends otherwise than the index says, a batch may lie behind it. Its offsets could pass for compacted.
+            // The run must end exactly here, with an entry of the partition that the index names
+            // (`last`). Otherwise a wanted batch may lie behind the run, and its missing offsets
+            // could pass for compacted ones.
             if position != run.bytes.end || run.last.is_none() || run.last != self.previous {
                 return Err(Halt::Ended);
             }
@@ -208,6 +211,9 @@ impl Sieve {
             taken > 0 && taken as usize + header.entry_bytes() > max as usize
         };
         let is_unexplained_jump = header.base_offset > want.offsets.start.max(want.compacted_end);
+        // This partition takes no more batches if offsets are missing that compaction cannot have
+        // removed, the batch lies beyond the plan, or the partition is at its limit. Emptying its
+        // range closes it, and the other partitions go on.
         if is_unexplained_jump
             || header.next_offset() > want.offsets.end
             || overflows(*bytes, want.bytes_max)

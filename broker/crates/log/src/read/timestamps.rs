@@ -112,6 +112,8 @@ impl Reads {
         });
 
         filter.raise_bound(sealed().map(|(_, stretch)| stretch));
+        // Take the oldest sealed segment that may match. Only without one does the active segment
+        // count, whose index is always in memory.
         let Some((segment, stretch)) = sealed().find(|(_, stretch)| filter.may_match(stretch))
         else {
             return match active.filter(|(_, _, stretch)| filter.may_match(stretch)) {

@@ -119,7 +119,8 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             if commit.first_lsn >= durable_end {
                 decision.commits_truncated += 1;
             }
-            // A falling epoch ends the log, as a gap would.
+            // From D on, a falling epoch ends the log, as missing entries would. Below D the commit
+            // is only skipped, since durable entries are never truncated.
             has_ended |= epoch_decreases && !is_stale && commit.first_lsn >= durable_end;
             continue;
         }
@@ -170,6 +171,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
         let is_local_lost = commit.number > number && commit.first_lsn < flushed_ends[*segment];
         let lacks_checkpoint =
             decision.accepted.is_empty() && commit.is_whole() && !is_checkpoint_valid;
+        // A commit behind missing LSNs was counted as corruption above, and is not counted again.
         if commit.first_lsn <= next_lsn && (is_local_lost || lacks_checkpoint) {
             decision.entries_corrupt += 1;
             decision.damaged_segments.push(*segment);

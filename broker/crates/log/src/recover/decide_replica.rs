@@ -80,6 +80,8 @@ impl<'a> Scan<'a> {
         let number = if self.expected_segment == segment { self.expected_number } else { 0 };
         self.expected_segment = segment;
         self.expected_number = number.max(commit.number) + 1;
+        // Skip a void commit. A commit right at the limit is kept if it has an intact checkpoint,
+        // since that describes only entries below the limit.
         if commit.first_lsn > limit || is_at_limit && !has_valid_checkpoint(commit) {
             return;
         }
@@ -119,6 +121,7 @@ impl<'a> Scan<'a> {
             self.decision.entries_corrupt += 1;
             self.decision.damaged_segments.push(segment);
         }
+        // The damage has left none of the commit's entries.
         if kept_end == commit.first_lsn && !is_local {
             return;
         }
@@ -132,6 +135,9 @@ impl<'a> Scan<'a> {
         commit: &WalkedCommit,
         end_lsn: Lsn,
     ) -> bool {
+        // A commit does not continue the log if LSNs are missing in front of it, or if its epoch
+        // falls (0 means that no entry was readable). Nor can the log begin above LSN 0 without a
+        // checkpoint.
         let epoch_decreases = commit.epoch_first != 0 && commit.epoch_first < self.epoch;
         let lacks_checkpoint = self.decision.accepted.is_empty()
             && !has_valid_checkpoint(commit)

@@ -184,6 +184,8 @@ impl LogReplay {
     /// Ends the walk of the segment. `is_base`: the log relies on this segment's checkpoint. A checkpoint takes no LSN,
     /// so its loss leaves no gap.
     pub fn end_walk(&mut self, is_base: bool) {
+        // Entries were missed if the needed checkpoint was unreadable, or if the walk has stopped
+        // short of the segment's end.
         self.has_missed |= is_base && !self.segment.has_checkpoint;
         self.has_missed |= self.segment.next != self.segment.end_lsn();
     }
@@ -223,7 +225,8 @@ impl LogReplay {
             // The decision has taken a segment with a footer for a single commit.
             Item::Commit { .. } => self.segment.current = self.segment.accepted.first().copied(),
             Item::Entry { header, position, body } => {
-                // The log may have been truncated inside a gap.
+                // A gap entry stands for many LSNs that the cleaner has removed. If the log was
+                // truncated among them, the gap is shortened to the surviving ones.
                 let cut = self
                     .segment
                     .current
@@ -254,7 +257,8 @@ impl LogReplay {
         body: Option<&[u8]>,
     ) {
         self.transactions.on_entry(header, body.unwrap_or_default());
-        // No reader sees a recovered entry before all are committed.
+        // No reader sees a recovered entry before all are committed. So the table of transactions
+        // can treat each entry as committed at once.
         self.transactions.on_committed(Lsn(u64::MAX));
 
         self.producers.on_entry(header, body.unwrap_or_default());

@@ -68,6 +68,8 @@ impl Recovery {
         if self.lost_file.is_none() {
             self.lost_file = self.loss_from_the_start();
             if self.lost_file.is_some() && is_replicated {
+                // The replica keeps no entry, and will copy the whole log again. The footers are
+                // dropped too, so that the replay takes no state from them.
                 self.decision = RecoveryDecision::default();
                 self.segments.iter_mut().for_each(|segment| segment.index = None);
             }
@@ -93,6 +95,8 @@ impl Recovery {
         self.epoch_seen = self.epoch_seen.max(self.manifest.accepted.0);
         if is_replicated {
             self.report.accepted = self.report.accepted.max(self.manifest.accepted);
+            // No repair is tried, and the lost file may have had acknowledged entries up to any
+            // LSN.
             self.decision.missing = None;
             self.decision.unreadable_end = Some(UNBOUNDED);
             return;
@@ -114,8 +118,9 @@ impl Recovery {
         let oldest = self.segments.iter().position(|segment| segment.sequence == sequence)?;
         let first = self.survey.commits.iter().find(|found| found.segment >= oldest);
 
-        // The manifest says that the oldest segment had durable entries, but the log begins in a
-        // later one.
+        // The oldest segment is an old copy if all three hold: the log begins in a later segment,
+        // the manifest proves durable entries that are not void from its first LSN on, and no
+        // damaged commit in the oldest segment explains their absence.
         let begins_later = |found: &Found| {
             found.segment > oldest && found.commit.first_lsn > self.manifest.first_lsn
         };
@@ -147,7 +152,9 @@ impl Recovery {
         let lost_end = self.manifest.lost_end;
         let mut last: Option<(usize, Lsn)> = None;
         for (segment, position, lsns) in self.valid_commits() {
-            // Durable LSNs are missing between two segments, and no operator has accepted that yet.
+            // This commit begins a segment, and durable LSNs are missing in front of it. They lie
+            // above `lost_end`, up to which an operator has accepted a loss, and no damaged commit
+            // explains them. So the previous segment is an old copy.
             if let Some((before, end)) = last
                 && position == COMMITS_START
                 && end.max(lost_end) < lsns.start.min(durable_end)

@@ -318,6 +318,7 @@ impl Recovery {
                 }
             }
             Step::RenameUnusable => match self.unusable.last() {
+                // A log that refuses to start leaves the file's name as it is, for the operator.
                 Some(FoundSegment { file, sequence, .. })
                     if !cx.common.config.refuses_lost_files() =>
                 {
@@ -346,6 +347,8 @@ impl Recovery {
         done: DiskDone,
     ) -> Result<(), LogFailure> {
         let has_failed = matches!(done, DiskDone::Failed(_));
+        // For these three steps, `has_part` retries a failed read, at last block by block. The step
+        // goes on only when all its bytes are in memory.
         if let Step::Header(at) | Step::Walk(at) | Step::Replay(at) = self.step
             && !self.has_part(cx, at, has_failed)?
         {

@@ -34,7 +34,9 @@ impl Recovery {
         }
         self.segments.sort_by_key(|segment| segment.sequence);
 
-        // A replica stores its promise in the manifest before it has a segment.
+        // A log that has run here before, but has neither segments nor a manifest, has lost both. A
+        // replica writes its manifest before its first segment, so its manifest counts only if it
+        // lists a segment.
         let config = &cx.common.config;
         let lists_nothing = if config.replicated {
             self.manifest.newest_sequence().is_none()
@@ -119,7 +121,10 @@ impl Recovery {
                 // gigabyte. A reader loads the points of its segment again.
                 Some(index) => {
                     index.points = Vec::new();
-                    // A rewrite from the lane's time with one copy knows later offsets, which a replica may have to truncate.
+                    // `states` has the offsets of all partitions when the footer was written. The
+                    // cleaner may have rewritten the segment while the lane had one copy, with the
+                    // offsets of later entries. A replica may have to truncate those entries, so it
+                    // ignores `states`.
                     let is_rewritten =
                         segment.header.is_some_and(|header| header.replaces_through.is_some());
                     if is_rewritten && cx.common.config.replicated {

@@ -72,8 +72,9 @@ impl Recovery {
             );
         }
 
-        // A segment with a footer is only read for entries that the shard needs. For any other, the decision has
-        // assumed that this block is readable.
+        // The replay is the second read of a segment, after the decision which entries survive.
+        // That decision took this block for readable, so recovery fails. The exception is a segment
+        // with a footer (`index`) and no entries that the shard must replay.
         let is_needed = segment.index.as_ref().is_none_or(|index| index.replay_end > 0);
         match self.step {
             Step::Replay(_) if is_needed => return Err(LogFailure::Recovery),
@@ -124,6 +125,7 @@ impl Recovery {
             let is_among_commits = (COMMITS_START..next).contains(position);
             is_among_commits || *position == next && !is_followed
         };
+        // Only segments that no later start has truncated count: `u64::MAX` means no truncation.
         let latest = self
             .bad_blocks
             .iter()

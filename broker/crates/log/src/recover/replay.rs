@@ -21,7 +21,9 @@ impl Recovery {
             let needs_walk = match &segment.index {
                 Some(index) => {
                     self.replay.on_index(cx.partitions, index);
-                    // Without a later checkpoint, the producers are found in the entries of this segment only.
+                    // A segment with a footer is still walked in two cases. It has entries that the
+                    // shard replays (`replay_end > 0`). Or no later segment has a checkpoint, so
+                    // that the state of the producers must come from this segment's entries.
                     let checkpoint = self.decision.checkpoint;
                     index.replay_end > 0 || checkpoint.is_none_or(|segment| segment <= at)
                 }
@@ -80,7 +82,9 @@ impl Recovery {
                     } else {
                         IndexLocation::MemoryForGood
                     };
-                    // A replica's log has no gap, so an empty segment matters only if it records a truncation.
+                    // The cleaner removes an unused segment at once. After corruption, a lane with
+                    // one copy keeps all its empty segments. A replica keeps only those whose
+                    // header records a truncation.
                     sealed.is_unused &=
                         cx.common.config.replicated && segment.header_bounds().supersedes.is_none();
                 }
@@ -142,6 +146,8 @@ impl Recovery {
 
         let next_lsn = self.decision.next_lsn;
         let accepted = self.report.accepted;
+        // A lane with one copy begins a new epoch at each start. A replica gets its epochs from
+        // elections, and so keeps that of its last entry.
         self.report.epoch =
             if config.replicated { epochs.last() } else { Epoch(self.epoch_seen + 1) };
         self.report.writable = true;

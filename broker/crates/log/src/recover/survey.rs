@@ -31,6 +31,8 @@ impl Recovery {
         // A crash may have come between a rewrite and the removal of the files that it replaces.
         let mut replaced = None;
         self.voided.extend(self.segments.extract_if(.., |segment| {
+            // `replaced` is the highest sequence that an earlier, rewritten segment stands for.
+            // `None` is below every `Some`, so without a rewrite no segment is replaced.
             let is_replaced = Some(segment.sequence) <= replaced;
             replaced = replaced.max(segment.header.and_then(|header| header.replaces_through));
             is_replaced
@@ -97,7 +99,8 @@ impl Recovery {
         let survey = &mut self.survey;
         let has_commits = survey.commits.last().is_some_and(|found| found.segment == at);
         if has_commits || has_unreadable_tail {
-            // If a later segment says where this one ends, a damaged end does not matter.
+            // A damaged end matters only if no later segment says where this one ends.
+            // `superseded_from` is `u64::MAX` in that case.
             survey.has_unreadable_tail =
                 has_unreadable_tail && survey.superseded_from[at] == Lsn(u64::MAX);
         }
@@ -139,6 +142,8 @@ impl Recovery {
         let Survey { commits, void_from, superseded_from, has_unreadable_tail } = &self.survey;
         let mut decision = decide_replica(bounds, void_from, commits, *has_unreadable_tail);
         if self.resume.is_some_and(|resume| decision.next_lsn < resume.at) {
+            // Decide again without the requested truncation, only to learn how far the unreadable
+            // entries reach.
             let all = decide_replica(bounds, superseded_from, commits, *has_unreadable_tail);
             decision.unreadable_end = all.unreadable_end;
         }

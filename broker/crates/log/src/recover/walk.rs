@@ -213,6 +213,8 @@ impl Walker {
         let is_misdirected =
             CommitHeader::decode(bytes).is_some_and(|header| header.position != self.position);
         let behind = bytes.get(COMMIT_HEADER_BYTES..).filter(|_| !is_misdirected);
+        // No commit header is here. If the expected entry follows where the header would end, only
+        // the header is damaged, and the commit is walked without it. Otherwise try the next block.
         match self.expected {
             Some(expected)
                 if behind.is_some_and(|behind| self.entry(behind, expected).is_some()) =>
@@ -381,6 +383,7 @@ impl Walker {
             let is_checkpoint = body.header.is_local() && body.header.kind == EntryKind::Checkpoint;
             current.found.damaged += u64::from(!intact && !is_lost);
             current.found.has_checkpoint |= intact && is_checkpoint;
+            // Extend the commit's intact prefix, unless an earlier entry has ended it.
             if (intact || is_lost) && current.found.whole_end == body.header.lsn {
                 current.found.whole_end = body.header.next_lsn();
             }

@@ -265,7 +265,9 @@ impl Damage {
             Outcome::Abandoned => return,
             Outcome::Partial => {}
             Outcome::Intact => self.corrupt.retain(|lsn, _| !corrupt.contains(lsn)),
-            // Below a lane checkpoint, the replicas may have different versions of an entry.
+            // Below the latest lane checkpoint, each replica may have cleaned the entry
+            // differently, so the same bytes may exist nowhere. The cleaner takes over, and
+            // rewrites the segment with another replica's version.
             Outcome::GivenUp(from) if self.has_cleaner && from < tail.upkeep.cleanable_end() => {
                 self.corrupt.retain(|lsn, _| *lsn >= from || !corrupt.contains(lsn));
                 self.corrupt.insert(from, Corruption::Repairable);
@@ -291,6 +293,8 @@ impl Damage {
             }
         }
 
+        // Report any progress, even of a repair that was given up. Without progress a gap is
+        // forgotten, so that its repair is not tried again: the log ends in front of it.
         if repair.counts().rewritten > 0 || repair.is_gap_filled() {
             if is_gap {
                 self.gap = GapState::Repaired;

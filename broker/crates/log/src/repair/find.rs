@@ -73,6 +73,8 @@ impl DamageFinder {
         }
 
         let is_local = commit.end_lsn == commit.first_lsn;
+        // Go past an intact commit. A damaged one without LSNs is passed too if its header tells
+        // where it ends: it has only local entries, which no other replica could supply.
         if commit.is_whole() || is_local && commit.header.is_some() {
             self.next = commit.end_lsn;
             self.position = commit.end_position;

@@ -114,8 +114,10 @@ impl Repair {
         let position = range.position;
         let has_header = range.header.is_some();
 
-        // The first commit of a segment contains a checkpoint of this replica, which no other one can supply. And an
-        // entry can only be verified by the commit's digest or its epoch.
+        // Entries from another replica must provably be those that were here. The digest in an
+        // intact commit header proves that. Without it, LSN and epoch identify an entry, as in
+        // Raft. That is not enough for a segment's first commit, which has this replica's own
+        // checkpoint, nor for a segment that the cleaner has rewritten.
         let is_provable =
             has_header || epochs.is_some() && position > COMMITS_START && !self.target.is_rewritten;
         self.rebuild = Some(Rebuild::new(range, epochs, self.finder.epoch_before()));
@@ -149,8 +151,9 @@ impl Repair {
         let source = &source[..self.reader.bytes() as usize];
 
         match rebuild.advance(source, &mut target[..self.new_bytes as usize]) {
-            // Some entries are already repaired, and another replica may need them. So a dormant log is opened again
-            // before the repair continues.
+            // `is_gap`: recovery has found this damage, and the log serves no entry behind it.
+            // Another replica may need the entries that are repaired by now. So the repair ends
+            // here, and continues after the log was opened again.
             Next::EntryMissing { .. } if self.target.is_gap && self.counts.rewritten > 0 => {
                 self.stage = Stage::Over(Outcome::Partial);
             }

@@ -182,6 +182,9 @@ impl Rebuild {
 
     fn may_be_next(&self, header: &EntryHeader) -> bool {
         let epochs = self.epochs.as_ref();
+        // The entry must have the epoch that the log knows for its LSN. That cannot be checked for
+        // a void entry, or for a local one, which concerns only this replica's files and takes no
+        // LSN.
         let is_of_epoch = header.is_local()
             || header.lsn >= self.range.void_from
             || epochs.is_none_or(|epochs| epochs.of(header.lsn) == Some(header.epoch));
@@ -233,7 +236,9 @@ impl Rebuild {
         let is_it = known.is_none_or(|known| *known == header) && self.may_be_next(&header);
         // Only a digest or an epoch can prove that it is the same entry.
         let is_provable = known.is_some() || self.epochs.is_some() || self.range.header.is_some();
-        // Each replica has its own gaps. Only the digest can show that one was here.
+        // A gap entry stands for entries that a cleaner has removed, and each replica cleans by
+        // itself. Only the digest in the commit's header can prove that this replica had the same
+        // gap.
         let is_shared = header.kind != EntryKind::Gap || self.range.header.is_some();
         is_it && is_provable && is_shared && !header.is_local() && self.put(&header, body, new)
     }

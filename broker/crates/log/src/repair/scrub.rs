@@ -82,6 +82,7 @@ impl Scrub {
         let next = self.next;
         let mut sealed = segments.sealed_with_entries();
         let sealed = sealed.find(|sealed| sealed.end_lsn.min(tail.durable_end) > next);
+        // Only a search goes on into the durable part of the active segment.
         let searches = self.damage_search_end.is_some_and(|end| end > next);
         let active = segments.active_first_lsn().filter(|_| searches && next < tail.durable_end);
         if let Some(first_lsn) = sealed.map(|sealed| sealed.first_lsn).or(active) {
@@ -121,7 +122,9 @@ impl Scrub {
             LaneRead::Ready { end, bytes } => (end.max(self.next.next()), bytes),
             LaneRead::Unreadable { lsn, .. } => {
                 common.counters.scrub_corrupt_entries += 1;
-                // A corrupt gap would be reported once for each of its LSNs. A repair checks the rest of the segment.
+                // Skip the rest of a segment that the cleaner has rewritten. It has gap entries,
+                // which stand for many LSNs, and a corrupt one would be reported for each. A repair
+                // checks the rest of the segment.
                 let rewritten =
                     segments.sealed_with(lsn).filter(|sealed| sealed.replaces_through.is_some());
                 (

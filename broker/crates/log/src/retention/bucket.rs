@@ -40,8 +40,9 @@ impl BucketExpiry {
         }
         self.due_at = now.monotonic + access.upkeep_every;
 
-        // After a jump of the clock, ages are right only once the jump is recorded. So the lane's
-        // time counts, unless it is ahead of the clock that the other brokers confirm.
+        // The lane's time differs from the wall clock until a jump of that clock is recorded. The
+        // earlier of the two is used, so that no record looks older than it is. Nothing expires by
+        // age while this broker's clock may be ahead of the others' (`is_clock_confirmed`).
         let time = tail.read_clock(now).min(now.wall.0);
         let is_clock_confirmed = config.is_clock_confirmed;
         let partitions: Vec<Expiring> = partitions.list.iter().filter_map(expiring).collect();

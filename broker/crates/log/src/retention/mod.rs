@@ -124,6 +124,7 @@ impl Retainer {
         }
         let footer = std::mem::take(&mut self.footer);
 
+        // Sequence of the oldest segment whose footer must be read. `u64::MAX` finds no segment.
         let mut needed = u64::MAX;
         for partition in &mut partitions.list {
             let has_records = !partition.deleted && partition.log_start < partition.committed_end;
@@ -146,6 +147,7 @@ impl Retainer {
             let len = blocks(trailer.index_bytes()) as u32;
             let file = sealed.file;
             let slot = io.memory.allocate(len as usize);
+            // Only reads that delay a wanted log start count: `due` waits while a footer is in use.
             self.footers_read += usize::from(self.has_wanted());
             self.footer = Footer::Reading { sequence: needed, slot };
             common.order(io, Purpose::Retention, DiskOrder::Read { file, position, slot, len });
@@ -204,7 +206,9 @@ impl Retainer {
         time: LaneTime<'_>,
     ) -> Option<u64> {
         let cutoff = time.now.saturating_sub_unsigned(age_ms);
-        // Records may stay a tenth of their retention longer, from 5 s to a minute. Using some of it saves entries.
+        // Records may outlive their retention by a tenth of it: at least 5 s, at most a minute. The
+        // search waits for a third of the allowance beyond 5 s, so that one log start entry covers
+        // more records. An unknown `oldest_time` (`None`) compares as lower, and so is searched.
         let delay_ms = (age_ms / 10).min(60_000).saturating_sub(5_000) / 3;
         if partition.expiry.oldest_time >= Some(cutoff.saturating_sub_unsigned(delay_ms)) {
             return None;

@@ -60,7 +60,8 @@ impl LaneClock {
 
 /// Whether so many ms since the last entry count as time that has passed, and not as a jump.
 pub fn is_downtime(pause_ms: i64, steps: &[ClockStep]) -> bool {
-    // The last leader's clock may have been behind. The return to the right time must not age its records.
+    // Take a last step that set the clock back by an hour. A pause of an hour or more may then be
+    // only the return to the right time. It counts as a jump, so that the records do not age by it.
     let may_undo_jump = steps.last().is_some_and(|step| {
         step.jump_ms < 0 && pause_ms.saturating_add(step.jump_ms) >= -DRIFT_MS_MAX.cast_signed()
     });

@@ -71,6 +71,8 @@ impl Owners {
     pub fn displaced_by(&self, writer: &Account) -> Account {
         let own_tenant = writer.tenant();
         let tenant = much_larger(self.tenants.iter(), self.held_by_tenant(&own_tenant));
+        // `tenant` is a much larger tenant, if there is one. Against a count of 0, its largest
+        // account always loses. Otherwise the writer competes with the accounts of its own tenant.
         let own_count = if tenant.is_some() { 0 } else { self.held_by(writer) };
 
         // A user is a tenant with one account. At an address, the same rule chooses among its

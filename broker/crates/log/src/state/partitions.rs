@@ -160,6 +160,7 @@ impl Partition {
 
     /// Whether the partition has live records only in the bucket.
     pub fn has_evicted(&self) -> bool {
+        // True exactly if the log start lies below the announced local start.
         !self.deleted && self.is_in_bucket(self.log_start)
     }
 
@@ -304,7 +305,8 @@ impl Partitions {
         let image = |partition: &Partition| PartitionImage {
             partition: partition.id.0,
             deleted: u32::from(partition.deleted),
-            // A log start entry before this image may say it already. The next recovery does not read that entry.
+            // The announced log start counts too. Its entry lies before this image, and a recovery
+            // that begins at the image does not read that entry.
             log_start: partition.log_start.max(partition.log_start_announced).0,
             next_offset: partition.next_offset.0,
         };

@@ -162,6 +162,7 @@ impl ReplicaState {
         if !self.is_checkpoint_committed(config, tail) {
             return Lsn(0);
         }
+        // A follower with a full disk may know of a later committed checkpoint than it could copy.
         tail.upkeep.cleanable_end().max(self.adopted_end)
     }
 
@@ -183,7 +184,8 @@ impl ReplicaState {
     }
 
     pub(super) fn note_newly_committed(&mut self, partition: PartitionId, bytes: u32) {
-        // A leader learns of new records from its own acknowledgments.
+        // Only a follower keeps this list. A leader wakes its consumers when it acknowledges
+        // appends.
         let Some(list) = self.newly_committed.as_mut().filter(|_| !self.is_leading) else {
             return;
         };

@@ -37,6 +37,7 @@ impl LaneSnapshot {
         }
         header.check_body(body).ok()?;
         let image = checkpoint::decode(body)?;
+        // The snapshot covers only earlier entries, so all its epochs must begin below its LSN.
         let is_below = image.epochs.last().is_none_or(|last| last.first_lsn < header.lsn.0);
         is_below.then_some(Self { first: header.lsn, image })
     }

@@ -266,6 +266,7 @@ impl LogConfig {
 
     /// Largest body for which every regular segment has room, in bytes.
     pub(crate) fn regular_body_bytes(&self) -> usize {
+        // Eight blocks of the segment are left for its headers, its checkpoint and its footer.
         (self.body_bytes_max as usize).min(self.segment_bytes as usize - 8 * BLOCK_BYTES)
     }
 

@@ -86,6 +86,7 @@ impl Lifecycle {
     }
 
     pub fn become_dormant(&mut self, common: &mut Common) {
+        // The announcement sets the phase to `Running`, so `Dormant` is set after it.
         self.announce_recovered(common, true);
         self.phase = Phase::Dormant;
     }

@@ -32,6 +32,7 @@ impl ActiveIndex {
     /// Adds a point behind the batches that the part has so far.
     pub fn push(&mut self, part: &mut ActivePart, point: IndexPoint) {
         let count = part.points as usize;
+        // A list's room is not stored. It doubles from 1, so a list is full at each power of two.
         let is_list_full = count == 0 || count.is_power_of_two();
         if is_list_full {
             let former_start = part.list_start as usize;

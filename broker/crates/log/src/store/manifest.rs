@@ -122,6 +122,7 @@ impl ManifestFile {
 
     /// A lane with one copy goes on at `next_lsn` without lost files. Later starts must not refuse the same gaps.
     pub fn on_loss_accepted(&mut self, next_lsn: Lsn) {
+        // At least 1, since 0 means that the log has never lost a file.
         self.content.lost_end = next_lsn.max(Lsn(1));
     }
 
@@ -153,6 +154,7 @@ impl ManifestFile {
 
     /// True if the manifest on the disk lists the log's present segments, or if there is none.
     pub fn lists_current_segments(&self) -> bool {
+        // While the disk has no room for the file, no manifest exists that could be out of date.
         self.step == Step::AwaitingSpace || self.step == Step::Idle && !self.are_segments_changed
     }
 

@@ -80,6 +80,7 @@ impl PartReader {
                 self.is_retried = false;
                 return (PartStep::Complete, None);
             }
+            // The first failure: the whole part is read once more.
             None if !std::mem::replace(&mut self.is_retried, true) => {
                 return (PartStep::Retry, None);
             }

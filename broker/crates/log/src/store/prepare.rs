@@ -189,13 +189,17 @@ impl Preparer {
     /// Allows the next segment to use reserved disk space. An attempt that waits for free space starts at once if the
     /// request is new, or smaller than the one before.
     pub fn request_reserve(&mut self, need: ReserveRequest) {
-        // State asks again and again. It must not displace an entry that frees space, nor undo the fallback to a small size.
+        // Each refused batch of state repeats its request. That must not replace a pending request
+        // with as much access or more, such as that of an entry that frees space. Nor may it undo
+        // the fallback to a small size in `on_full`.
         if need.access == ReserveAccess::State
             && self.reserve_requested
             && self.reserve.access >= need.access
         {
             return;
         }
+        // A smaller file, or access to more of the reserve, may succeed where the last attempt has
+        // failed. The pause before the next attempt then ends.
         let is_more_modest = need.bytes < self.reserve.bytes || need.access > self.reserve.access;
         let has_changed = !std::mem::replace(&mut self.reserve_requested, true) || is_more_modest;
         self.reserve = need;
@@ -509,6 +513,8 @@ impl Preparer {
         } else {
             reserve.access.kept_free(config)
         };
+        // The file would take from the reserve. That needs a request, a size no larger than the
+        // requested one, and `kept_free` bytes left on the disk.
         self.reserve_requested && bytes <= reserve.bytes_tried() && !lacks(bytes, kept_free)
     }
 

@@ -43,6 +43,8 @@ impl ReserveAccess {
 
     /// Free bytes that a new segment must leave on the disk.
     pub fn kept_free(self, config: &LogConfig) -> u64 {
+        // `reserve_least_bytes` belongs to the metadata. The rest is shared as in the picture
+        // above: the more access an entry has, the less it must leave.
         let shared = config.reserve_bytes - config.reserve_least_bytes;
         let kept = match self {
             Self::None | Self::ActiveSegmentOnly => shared,

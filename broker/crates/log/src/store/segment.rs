@@ -172,8 +172,10 @@ impl ActiveSegment {
             self.touched.push(at);
         }
 
-        // A point has no block without a byte of its partition (I23). Points by time let retention move a log start
-        // promptly, and points by distance bound the bytes in front of a wanted offset.
+        // A batch gets a new point in three cases. It lies a block or more behind the point's last
+        // batch, so a reader never loads a block without bytes of its partition (invariant I23). It
+        // lies far from the point's start, which bounds the bytes in front of a wanted offset. Or
+        // it is much later, so that retention can move a log start promptly.
         let is_coarse = self.points.point_count() >= EXACT_POINTS_MAX;
         let needs_point = match self.points.latest_mut(state) {
             None => true,

@@ -174,6 +174,8 @@ impl Segments {
     pub fn begin_preparation(&mut self, sizes: &SegmentSizes<'_>) {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
+        // The next size follows the active segment's. If the last sealed segment was filled only
+        // partly, twice its written bytes take the place of that size.
         let needed =
             self.sealed.back().map_or(u64::MAX, |sealed| 2 * blocks(sealed.written_bytes()));
         let previous = self.active.as_ref().map(|active| active.file_bytes.min(needed));

@@ -70,7 +70,9 @@ impl<'a> SegmentSizes<'a> {
     pub fn with_entry(&self, bytes: usize) -> u64 {
         let epochs = self.epochs + 16;
         let checkpoint = self.checkpoint_bytes();
-        // The checkpoint may share its commit or fill one. An epoch start follows it.
+        // The checkpoint may share its commit or fill one. An epoch start follows it. The segment
+        // holds its header, that first commit, the entry's commit, four commits with a log start
+        // for every partition, and a footer.
         let first = COMMIT_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
         let log_start = COMMIT_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);
         let footer = footer::bytes_bound(3, 6, self.partitions as u64 + 16, epochs as u64);

@@ -61,6 +61,8 @@ pub async fn load_catalogs(
         damaged => damaged,
     };
 
+    // The root or a catalog is unreadable. First try to rebuild all catalogs from the packs, which
+    // works only if the packs that are found add up to the backup's size.
     let history_end = |partition| tier.partition(partition).history_end;
     let lineage = tier.lineage(folder.lane);
     if let Some(catalogs) = rebuild_backup(bucket, &lineage, tier.backup.bytes, history_end).await?
@@ -68,6 +70,9 @@ pub async fn load_catalogs(
         return Ok(catalogs.into_iter().map(Ok).collect());
     }
 
+    // Otherwise treat neighboring unreadable catalogs as one loss, and salvage the packs in its
+    // range. Such a pack may be from an earlier backup. So batches below `tombstone_end` count as
+    // lost: the tombstones that deleted their values may be gone.
     let mut listed = listed?;
     listed.dedup_by(|next, one| next.is_err() && one.is_err());
     let tombstone_end =
@@ -99,6 +104,8 @@ async fn load_listed(
 }
 
 fn lost_between(before: &[Listed], after: &[Listed], tier: &TierImage) -> LostCatalogs {
+    // Begin with the whole backup. The readable catalogs in `before` then raise the start of each
+    // range, and those in `after` lower its end.
     let mut lsns = Lsn(0)..tier.uploaded_end;
     let listed = tier.partitions.iter();
     let mut lost: BTreeMap<_, _> =
@@ -143,6 +150,8 @@ impl Stretch {
         let salvaged = pack.salvage(bucket, folder, extents).await?;
         let mut stretch = Self { cause: Some((pack.object.id, error)), ..Self::default() };
         let all: Vec<_> = extents.iter().zip(salvaged).collect();
+        // For each partition, the offsets between its intact batches become holes. A hole stays
+        // open in `lost` until the next intact batch, or the end of the pack, bounds its LSNs.
         for of_one in all.chunk_by(|((one, _), _), ((next, _), _)| one == next) {
             let mut lost: Option<Hole> = None;
             let mut next_lsn = pack.first_lsn;

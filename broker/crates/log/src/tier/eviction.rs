@@ -64,6 +64,9 @@ pub fn next_tier_image(
         let cutoff = time.saturating_sub_unsigned(age_ms.unwrap_or(access.local_age_ms));
         let due = due_for_eviction(log, partition, cutoff, bytes, forced_end).min(limit);
         if due > start {
+            // A store may lose its newest objects. So records leave only if the leader has recently
+            // read or written the root, and knows of no missing or damaged object. `trusts_root`
+            // has the exception for a low disk.
             if !uploader.trusts_root(common, log, now) {
                 return NextImage { image: Some(image), awaits_root_check: true };
             }
@@ -90,6 +93,8 @@ fn due_for_eviction(
     let mut end = Offset(0);
 
     for (sealed, part) in log.segments.parts_from(partition) {
+        // `part` is the partition's batches in this segment, and `rest` its live bytes in all later
+        // segments. If those alone reach the local size, the part may go.
         rest = rest.saturating_sub(part.bytes - part.expired_bytes);
         let is_due = part.time_max < cutoff
             || kept_bytes.is_some_and(|kept| rest >= kept)

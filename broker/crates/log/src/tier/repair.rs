@@ -37,7 +37,9 @@ pub fn plan(
         if listed.history_end <= partition.log_start {
             continue;
         }
-        // The lane drops an aborted range after its eviction or purge, but not before the upload of its marker.
+        // The lane forgets an aborted transaction once its records are evicted or compacted away,
+        // but never before its marker is uploaded. So the list in `aborted` is complete for the
+        // markers from `aborted_from` on.
         let compacted_end = Offset(log.tail.upkeep.compacted_end(partition.id));
         let needed = Needed {
             log_start: partition.log_start,
@@ -99,7 +101,10 @@ pub async fn run(
         image.backup.generation = generation - 1;
         image.begin_renewal(Renewal { position: Lsn(0), generation, erased: image.backup.erased });
     }
-    // An erasure in progress begins again. A bucket that was set back has the bytes of earlier ones too.
+    // An *erasure* removes all bytes of deleted topics, and `erased` numbers the last complete one.
+    // The repaired root lists other packs, which may have such bytes again: from an erasure in
+    // progress or, if the bucket was set back, from earlier ones. Lowering the number makes the
+    // erasure run again.
     if has_other_packs {
         let erased = image.backup.erased.saturating_sub(1);
         root.owes_erasure |= image.backup.erased > 0;

@@ -116,11 +116,14 @@ impl LaneRestore {
         let mut epochs = Epochs::default();
         epochs.load(&state.epochs);
         let is_below_cut = |epoch: &checkpoint::EpochImage| epoch.first_lsn < tier.uploaded_end.0;
+        // A state without epochs, or with one that begins at or after the cut, is damaged.
         let first = state.epochs.first().filter(|_| state.epochs.iter().all(is_below_cut));
         let first_lsn = Lsn(first.ok_or_else(damaged)?.first_lsn);
 
-        // A gap in the offsets must not expire before the new records. After a longer pause the lane
-        // records a jump of its clock, which keeps an entry with the point's time young.
+        // Choose the append time of the entries that the restore adds. If the pause since the point
+        // counts as ordinary downtime, that is the present time, so that a gap in the offsets does
+        // not expire before the new records. Otherwise the lane will record a jump of its clock,
+        // which keeps an entry with the point's time young.
         let pause_ms = target.now.0.saturating_sub(target.time.0);
         let append_time =
             if is_downtime(pause_ms, &state.upkeep.clock_steps) { target.now } else { target.time };
@@ -189,6 +192,8 @@ impl LaneRestore {
         mut on_batch: impl FnMut(&EntryHeader, &[u8]),
         mut on_file: impl FnMut(RestoredFile) -> Result<(), E>,
     ) -> Result<(), E> {
+        // The aborted transactions that the lane still knew at the cut, each by its marker's
+        // offset. Batches of other aborted transactions are left out, or readers would see them.
         let known = self.state.transactions.aborted.iter();
         let known: BTreeSet<_> = known.map(|range| (range.partition, range.last)).collect();
         // A batch from before the first epoch lay in a segment that was dropped, so it is dead.

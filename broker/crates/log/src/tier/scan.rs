@@ -311,6 +311,9 @@ impl Scan {
                     continue;
                 }
                 let body = &entry[ENTRY_HEADER_BYTES..][..header.body_len as usize];
+                // Stop if a search for copies in the bucket is running, or begins here. A renewal
+                // begins one for a batch that is marked as lost, since the old backup may have it
+                // intact. `without_copy` keeps it from searching for the same batch twice.
                 if matches!(self.wait, Wait::Copies(..))
                     || header.is_lost(body)
                         && self.without_copy != Some(header.lsn)
@@ -340,6 +343,8 @@ impl Scan {
     /// A lane with one copy gets no repair, and skips the entry when a second scan fails there.
     /// Readers of the bucket then find its offsets lost, as they do on the disk.
     fn on_unreadable(&mut self, cx: &ReadContext<'_, '_>, lsn: Lsn) {
+        // `suspect < Some(lsn)` means that no earlier scan has failed here or further on; `None` is
+        // lower than any LSN.
         if cx.common.config.replicated || self.suspect < Some(lsn) || self.is_optional_renewal() {
             self.wait = Wait::Unreadable(lsn);
             return;
@@ -423,6 +428,9 @@ impl Scan {
         let history_end = self.image.partition(partition).history_end;
         let Some(destination) = self.choose(cx.partitions, header, keeps_all) else { return false };
 
+        // Compaction may have removed the offsets in front of this batch. If they fall between two
+        // packs (the open one has nothing of the partition yet), the image notes the gap. A repair
+        // would otherwise take it for a lost pack.
         let follows_gap = destination == Destination::History
             && header.base_offset > history_end
             && header.base_offset.0 <= cx.tail.upkeep.compacted_end(partition);

@@ -100,6 +100,9 @@ impl<'a> LogView<'a> {
         let mut open = Vec::new();
         for partition in self.partitions.existing() {
             let listed = image.partition(partition.id);
+            // `listed.end` is the end of the uploaded offsets, and `range.last` is the abort
+            // marker. The bucket cannot know of an abort whose marker lies beyond that end, nor the
+            // outcome of a transaction from the last stable offset on. Take the lowest such offset.
             let aborted =
                 transactions.aborted_in(partition.id).filter(|range| range.last >= listed.end);
             let first = aborted

@@ -68,6 +68,8 @@ impl CheckpointHandler<'_> {
             image.upkeep.clock_steps.retain(|step| Lsn(step.lsn) > segments.first_lsn());
         }
         clock::push_step(&mut image.upkeep.clock_steps, step);
+        // The append sets the lane's clock to the wall time. If the log has no room, the clock
+        // stays, and the old time is returned.
         self.append(io, image, Some(step));
         self.appender.tail.read_clock(io.now)
     }
@@ -147,7 +149,8 @@ impl CheckpointHandler<'_> {
     fn apply_decisions(&mut self, lsn: Lsn, image: CheckpointImage) {
         let Appender { tail, partitions, segments, .. } = &mut self.appender;
         self.schedule.on_checkpoint(lsn, segments.preparer.is_full());
-        // The image lacks the aborted ranges of the purges that it ends.
+        // A checkpoint that ends a purge (the removal of aborted records from all replicas) omits
+        // their aborted ranges. Loading its transactions drops those ranges here too.
         tail.transactions.load(&image.transactions);
         tail.upkeep = image.upkeep;
         self.starts.announce_local_starts(partitions, tail, lsn);

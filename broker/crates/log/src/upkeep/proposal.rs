@@ -38,7 +38,9 @@ impl Proposal {
             next_tier_image(uploader, common, log, time, now);
         let bucket = BucketNeeds {
             image,
-            // A lane with an image and no access runs on metadata that is out of date.
+            // Missing access to the bucket counts as writable: a lane that has an image then runs
+            // on outdated metadata, and uploads may resume. Access without a generation is
+            // read-only.
             may_write: config.bucket.as_ref().is_none_or(|access| access.generation.is_some()),
             is_uploading: uploader.is_uploading(),
         };
@@ -64,9 +66,10 @@ impl Proposal {
             });
         }
 
-        // In an erasure, each replica seals its last tainted segment at a time of its own. In the
-        // days that the erasure then waits for the bucket, the checkpoints of restore points are
-        // enough.
+        // An erasure rewrites all tainted segments. Each replica seals its last one at a time of
+        // its own, and then needs a checkpoint to cover it, so the leader keeps appending them.
+        // That stops once the erasure only waits for old restore points to expire (`has_erased`).
+        // This takes days, in which the checkpoints of new restore points are enough.
         let is_erasing =
             log.cleaner.erasure_number().is_some_and(|number| !uploader.has_erased(log, number));
         // After a restart, a very old last entry would look like a jump of the clock.

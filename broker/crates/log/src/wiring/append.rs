@@ -47,6 +47,7 @@ impl Log {
                 Err(AppendError::Recovering)
             }
             Phase::Stopping | Phase::Closing | Phase::Stopped => Err(AppendError::Stopping),
+            // A follower takes no appends either. `Recovering` also stands for "not the leader".
             Phase::Running if self.common.config.replicated && !self.replica.is_leading() => {
                 Err(AppendError::Recovering)
             }
@@ -82,7 +83,8 @@ impl Log {
         self.check_open()?;
         let bytes = entry_bytes(body_len);
         self.appender().make_room(io, bytes, bytes, ReserveAccess::None)?;
-        // With an empty open commit, the log would not count as idle.
+        // `make_room` may have opened a commit without entries. It is dropped again, since a log
+        // with an open commit does not count as idle.
         if self.writer.begun().is_none() {
             self.writer.drop_open(io.memory);
         }

@@ -53,6 +53,7 @@ impl Log {
             self.advance_bucket_reads(now);
         }
 
+        // Drop the uploads of an earlier leadership, or of an earlier right to write to the bucket.
         self.uploads().follow_term();
         if self.lifecycle.is_closing() {
             self.on_bucket(io);
@@ -107,6 +108,8 @@ impl Log {
         let history_end = image.partition(partition).history_end;
         let partition = &mut self.partitions.list[at as usize];
 
+        // The bucket can serve only offsets below the history's end and the last stable offset. If
+        // reads of `lost.start` go to the bucket already, another attempt would not help.
         let end = lost.end.min(history_end).min(self.tail.transactions.stable_end(partition));
         let is_new = lost.start < end && !partition.is_read_from_bucket(lost.start, &self.tail);
         if is_new {

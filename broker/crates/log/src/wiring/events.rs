@@ -84,7 +84,9 @@ impl Log {
         {
             self.common.fail(failure);
         }
-        // A replicated log waits for space instead: its replica acknowledges and votes only when the log is open.
+        // On a full disk, a lane with one copy starts without a segment, and serves only reads. A
+        // replicated log waits for space instead: its replica acknowledges and votes only when the
+        // log is open.
         let may_run = self.lifecycle.is_opening() && !self.common.config.replicated;
         if may_run && self.segments.preparer.is_full() {
             self.lifecycle.announce_recovered(&mut self.common, false);
@@ -110,8 +112,9 @@ impl Log {
         replica.advance_high_watermarks(partitions, end);
         self.tail.transactions.on_committed(end);
 
-        // Each of these gives the cleaner work. Further log starts may also have waited for this
-        // commit.
+        // The cleaner gets work when one of three things is committed: a log start, a local start
+        // (older records stay only in the bucket), or a lane checkpoint for which a full disk
+        // waits. Further log starts may also have waited for this commit.
         let has_expired = starts.commit_log_starts(common, partitions, replica, end);
         let has_evicted = starts.commit_local_starts(partitions, end);
         let is_covered = self.checkpoint_schedule.on_committed(end);
@@ -193,6 +196,8 @@ impl Log {
         let has_data = !self.segments.sealed().is_empty()
             || self.common.config.bucket.is_some()
             || self.segments.active().is_some_and(|active| active.has_batches());
+        // A lane with one copy does its background work even while it is starting. A replica does
+        // so only once its log runs.
         let is_kept_up = self.lifecycle.is_running() || !self.common.config.replicated;
         let deadlines = [
             Some(self.writer.deadline()),
@@ -252,8 +257,9 @@ impl Log {
         }
         self.segments.advance_preparer(&mut self.common, io, &self.tail, &self.replica);
 
-        // Recovery trusts a footer and does not scan the segment, so it would miss unreadable entries. A replicated log
-        // writes no footer before the first segment of this start lists those entries in its header.
+        // A replicated log stops here until it runs, so it writes no footer (a sealed segment's
+        // index) before then. Recovery does not scan a segment with a footer, and would miss its
+        // unreadable entries. Once the log runs, the header of its new segment records those.
         if self.common.config.replicated {
             self.advance_repair(io);
             if !self.lifecycle.is_running() {

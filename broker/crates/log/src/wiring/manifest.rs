@@ -32,6 +32,8 @@ impl Log {
     /// The replica has found its vote. If the log has neither a manifest nor segments, it has lost them. It may then have
     /// acknowledged any entry up to the promised epoch.
     pub fn on_vote_found(&mut self, promised: Epoch) {
+        // No loss is to be reported if a file of the log exists, if the loss is known already, or
+        // if the replica has never promised an epoch, and so has acknowledged nothing.
         if self.manifest.is_stored()
             || self.segments.len() > 0
             || self.manifest.lost_file().is_some()
@@ -41,6 +43,7 @@ impl Log {
         }
 
         self.manifest.on_log_vanished(&mut self.common, promised);
+        // The end `u64::MAX` means "unknown": the lost entries may reach to any LSN.
         self.replica.set_accepted(promised, Some(Position { epoch: promised, end: Lsn(u64::MAX) }));
     }
 
@@ -57,6 +60,10 @@ impl Log {
 
     /// True if the replica has voted more than this: its vote file is an old copy. Only for a recovered log.
     pub fn is_vote_outdated(&self, promised: Epoch, accepted: Epoch) -> bool {
+        // The arguments come from the vote file. A replica promises an epoch before it accepts it,
+        // and accepts it before it stores its entries. So the vote is old if the manifest or the
+        // log proves a later step. A segment header may record the accepted epoch in place of the
+        // vote.
         let known = self.manifest.content();
         let accepted = accepted.max(self.replica.accepted());
         promised < known.promised.max(self.replica.accepted())

@@ -39,6 +39,7 @@ impl Log {
     /// As [`Self::partition`], with the partition's index in the list. `at` is the index of an earlier call, and spares
     /// the search if it still fits.
     pub fn partition_at(&self, partition: PartitionId, at: u32) -> Option<(u32, PartitionBounds)> {
+        // A failed recovery has read only some of the entries, so its offsets may be too low.
         if !self.lifecycle.is_recovered() && self.common.failure.is_some() {
             return None;
         }

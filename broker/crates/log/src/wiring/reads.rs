@@ -211,6 +211,8 @@ impl Log {
         };
         let (bucket_reads, cx) = self.reading_bucket(io);
         let in_bucket = bucket_reads.find_time(&cx, at, start, time);
+        // The bucket has the older records, so it is asked first. The search goes on to the disk
+        // only if the bucket has no match.
         if in_bucket != Lookup::Found(None) {
             return in_bucket;
         }
@@ -234,6 +236,7 @@ impl Log {
             return in_bucket;
         }
 
+        // Records below the local start leave the disk, and the bucket has had no match in them.
         let local_start = self.partitions.list[at as usize].local_start_announced;
         filter.offsets.start = filter.offsets.start.max(local_start);
         let (reads, _, mut cx) = self.reading(io);
@@ -298,8 +301,9 @@ impl Log {
             None => reads.on_done(&mut cx, read, done),
         };
 
+        // A finished read has just queued its answer as an event for the shard. If the compactor
+        // made the read, that event is taken back and given to the scan of the compactor.
         let is_answer = |event: &mut LogEvent| {
-            // The answer to a read of the compactor is not for the shard.
             matches!(event, LogEvent::ReadDone { read: answered, .. } if *answered == read)
         };
         if let Some(scan) = compactor.reader(read)
@@ -372,6 +376,8 @@ impl Log {
 fn refuse_if_evicted(cx: &mut ReadContext<'_, '_>, id: ReadId) {
     for event in &mut cx.common.events {
         let LogEvent::ReadDone { read, answer, pieces } = event else { continue };
+        // A batch below the announced local start is evicted: the latest lane checkpoint leaves it
+        // to the bucket.
         let is_evicted = |(header, entry): (EntryHeader, &[u8])| {
             let partition = cx.partitions.get(header.partition);
             BatchFlags::of(&entry[ENTRY_HEADER_BYTES..]).is_transactional()

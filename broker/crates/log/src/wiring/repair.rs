@@ -58,6 +58,8 @@ impl Log {
     pub fn is_repairing(&self) -> bool {
         let has_corrupt = self.damage.next_repairable().is_some();
         match self.lifecycle.phase() {
+            // A gap is a range of durable entries that recovery found missing. A running log has
+            // continued without them, so only a dormant log repairs a gap.
             Phase::Dormant => self.damage.has_gap() || has_corrupt,
             Phase::Running => has_corrupt,
             _ => false,
@@ -160,6 +162,8 @@ impl Log {
         } else {
             self.damage.continue_repair(cx, &self.tail, |repair, _| repair.give_up())
         };
+        // No repair in place was waiting for an entry, or the log may not write any more. A repair
+        // with a disk order in flight then ends with that order.
         if given_up.is_none() {
             self.damage.abandon_repair(io.memory);
         }

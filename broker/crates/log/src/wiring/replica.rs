@@ -63,6 +63,8 @@ impl Log {
     pub fn begin_epoch(&mut self, io: &mut Io<'_>, epoch: Epoch) -> Result<Appended, AppendError> {
         assert!(self.common.config.replicated);
         match self.check_open() {
+            // `check_open` reports a running follower as `Recovering`. Only such a log can begin to
+            // lead.
             Err(AppendError::Recovering) if self.lifecycle.is_running() => {}
             Err(error) => return Err(error),
             Ok(()) => unreachable!("an epoch is begun once"),
@@ -71,10 +73,13 @@ impl Log {
         let before = self.tail.epochs.last();
         assert!(before < epoch);
 
-        // Requests and reports from an earlier leadership may be outdated.
+        // Requests to move log starts, and the followers' progress in compaction, date from an
+        // earlier leadership. The new leader starts without them.
         self.retention.clear_wanted();
         self.compactor.set_purged_by_followers(Lsn(0));
 
+        // The epoch start must carry the new epoch. If it is refused, the log keeps the epoch that
+        // it had as a follower. This epoch only labels new entries: the accepted one never falls.
         let follower = std::mem::replace(&mut self.tail.epoch, epoch);
         let appended = self.appender().append_epoch_start(io, before);
         if appended.is_err() {
@@ -99,6 +104,9 @@ impl Log {
     /// Upper bound of the entries that this replica has ever acknowledged. Equal to [`Self::readable_end`] if no entry
     /// is damaged or missing. `end` is `u64::MAX` if the bound is unknown.
     pub fn acked_bound(&self) -> Position {
+        // Acknowledged entries can lie beyond the readable end in two ways. They were lost before
+        // this start, and are not copied again yet (`unreplaced`). Or they lie behind a corrupt
+        // entry, up to the durable end (`damaged`).
         let unreplaced = self.replica.unreplaced().unwrap_or_default();
         let durable = || self.tail.epochs.position_at(self.tail.durable_end);
         let damaged = self.damage.first_corrupt().map(|_| durable()).unwrap_or_default();
@@ -202,6 +210,8 @@ impl Log {
                 self.follow_decision(&header, io.memory.piece(rest));
             }
 
+            // A copied entry lets a new commit linger: wait for more entries before its write. If a
+            // client waits, `flush_now` below ends that.
             if let Some(open) = self.writer.open_mut()
                 && open.entry_count > entries
             {

@@ -91,7 +91,7 @@ impl Log {
         }
 
         self.manifest.on_compared(recovery.lost_file());
-        // The first recovery in this process has reported the loss already.
+        // A reopening is a second recovery in this process, and the first has reported any loss.
         if !recovery.is_reopening() {
             cx.common.events.extend(self.manifest.lost_file().map(LogEvent::FileLost));
         }
@@ -151,7 +151,9 @@ impl Log {
         self.replica.on_recovered(&mut self.partitions, self.tail.next_lsn);
         if let Some(resume) = resume {
             if resume.accepted < self.replica.accepted() {
-                // The caller did not know this log's accepted epoch, and recovery has already left out entries for it.
+                // The caller asks to resume in an older epoch than this log has accepted. The log
+                // cannot stay dormant instead: recovery has already left out the entries from
+                // `resume.at` on.
                 self.common.fail(LogFailure::Recovery);
                 return;
             }
@@ -175,6 +177,7 @@ impl Log {
 
     fn continue_at(&mut self, resume: Resume) {
         self.lifecycle.become_resuming();
+        // A bound at or below the log's end names no missing entry, so it is dropped.
         let unreplaced = resume.unreplaced.filter(|bound| bound.end > resume.at);
         self.replica.set_accepted(resume.accepted, unreplaced);
         self.appender().begin_preparation();
@@ -186,7 +189,8 @@ impl Log {
             return;
         }
         if self.common.config.replicated {
-            // That commit has only a local checkpoint, so the durable LSN does not move with it.
+            // A replica's first commit has only its own checkpoint, which takes no LSN. So the
+            // durable file position, and not the durable LSN, shows that the commit is flushed.
             let active = self.segments.active();
             let is_begun = active.is_some_and(|active| active.durable_position > COMMITS_START);
             if self.lifecycle.phase() == Phase::Resuming && is_begun {

@@ -67,6 +67,8 @@ impl Log {
 
     /// The disk order in flight that delays the next segment, if a refused append waits for that segment.
     pub fn awaited_segment(&self) -> Option<OpId> {
+        // `preparation` is the order that prepares the next file, or that writes zeros into the
+        // active one. A change of segments waits for either.
         self.common.preparation().filter(|_| self.refused.needs_segment())
     }
 

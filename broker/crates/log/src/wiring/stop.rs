@@ -36,6 +36,8 @@ impl Log {
     pub(super) fn advance_stop(&mut self, io: &mut Io<'_>) {
         if self.lifecycle.phase() == Phase::Stopping {
             let can_write = self.common.failure.is_none() && self.lifecycle.is_recovered();
+            // `write_rest` writes the last entries, and returns false until they are durable. The
+            // next disk completion leads here again.
             if can_write && self.segments.active().is_some() && !self.appender().write_rest(io) {
                 return;
             }

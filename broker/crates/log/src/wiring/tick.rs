@@ -49,12 +49,14 @@ impl Log {
     fn tick(&mut self, io: &mut Io<'_>) {
         self.on_bucket(io);
 
-        // The count needs the segments in order, which they are only without the unused ones.
+        // Segments that were prepared but never used go first. The count of expired bytes needs the
+        // list of segments in order, and the unused ones break that order.
         let (cleaner, mut cx) = self.cleaning(io);
         cleaner.drop_unused(&mut cx);
         self.segments.count_expired(&mut self.partitions);
 
-        // Both passes of a rewrite must see the same findings.
+        // A rewrite reads its segments twice, and both passes must see the same findings. So the
+        // compactor gets no tick during a rewrite.
         let config = &self.common.config;
         let is_committed = self.replica.is_checkpoint_committed(config, &self.tail);
         if self.cleaner.rewrite().is_none() {
@@ -67,12 +69,14 @@ impl Log {
                 io.now.monotonic,
                 may_scan,
             );
+            // The cleaner rewrites only sealed segments, so it may ask to seal the active one.
             if cleaner.wants_roll(segments, partitions, compactor, damage) {
                 self.appender().roll_early(io);
             }
         }
 
-        // New decisions build on the previous ones, so those must be committed.
+        // Only the leader appends log starts and lane checkpoints. These build on the previous lane
+        // checkpoint, so that one must be committed.
         let may_decide = self.replica.may_decide() && self.lifecycle.is_running() && is_committed;
         if may_decide && self.common.config.has_topics() {
             // Log starts go first: they need little room, and do not wait for the time of the next checkpoint.
@@ -107,18 +111,24 @@ impl Log {
     fn append_lane_checkpoint(&mut self, io: &mut Io<'_>, time: i64) {
         let now = io.now.monotonic;
         self.uploads().yield_to_purges(now);
+        // Lane checkpoints normally keep a pause between them. Two cases cannot wait: the state of
+        // groups and queues is using up the disk's reserve, or a restore point or a low disk waits
+        // for an upload. An upload counts only once a lane checkpoint names it.
         let is_urgent = self.checkpoint_schedule.is_due_for_state(&self.segment_sizes())
             || self.uploader.is_root_urgent(&self.common, self.view());
         if self.checkpoint_schedule.is_paused(now) && !is_urgent {
             return;
         }
 
-        // Ranges that have expired anyway must not cause a purge.
+        // A half-full table of transactions starts a purge: a compaction of aborted records.
+        // Aborted ranges that have expired are dropped first, so that they cause no purge.
         if self.tail.transactions.is_crowded(&self.common.config) {
             self.tail.transactions.drop_expired(&self.partitions);
         }
 
         let proposal = Proposal::new(&self.common, self.view(), &self.uploader, time, now);
+        // Records may leave the disk only after a check that the bucket still has the lane's root,
+        // the object that leads to all its uploads.
         if proposal.awaits_root_check {
             self.uploader.ask_for_root_check(now);
         }

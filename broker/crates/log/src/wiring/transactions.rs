@@ -50,6 +50,8 @@ impl Log {
         batch: &ProducerInfo,
         sender: &Account,
     ) -> Result<(), AppendError> {
+        // A stored batch has no field for its sender. So the leader names the sender in an entry in
+        // front of the batch, unless the table of producers needs no such announcement.
         let Some(owner) = self.producers.owner_to_announce(batch, sender, &self.tail.transactions)
         else {
             return Ok(());
@@ -116,6 +118,8 @@ impl Log {
         self.check_open()?;
         self.checkpoints().follow_clock(io);
         let mut appender = self.appender();
+        // The reserve is spent once another entry might take the cleaner's part of it. The entry
+        // then needs regular disk space, like a new record.
         let access =
             if appender.is_reserve_spent() { ReserveAccess::None } else { ReserveAccess::State };
         let appended = appender.append_entry(io, EntrySpec { access, ..entry })?;

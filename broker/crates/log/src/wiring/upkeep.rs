@@ -58,6 +58,8 @@ impl Log {
     /// A follower keeps its leader's time, so that it notices a different clock of its own when it takes over.
     /// `appended_at`: when the leader appended the last entry, if that is known.
     pub fn follow_leader_clock(&mut self, appended_at: Option<Now>) {
+        // The lane's clock pairs the last entry's append time, which the leader chose, with this
+        // broker's monotonic time of that append.
         let wall = Wall(self.tail.append_time);
         self.tail.clock =
             appended_at.map(|now| LaneClock::at(Now { wall, ..now })).unwrap_or_default();

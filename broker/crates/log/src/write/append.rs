@@ -96,6 +96,8 @@ impl Appender<'_> {
             Body::Bytes(bytes) => bytes.len(),
         };
         let bytes_max = self.common.config.body_bytes_max;
+        // Only the log's own entries, such as checkpoints, have `ReserveAccess::All`. They are
+        // exempt from the size limit.
         if body_len > bytes_max as usize && entry.access != ReserveAccess::All {
             // The limit of a batch is its topic's, which the shard has checked.
             let bytes_max =
@@ -118,6 +120,9 @@ impl Appender<'_> {
                 if partition.deleted {
                     return Err(AppendError::UnknownPartition);
                 }
+                // The state of groups and queues may use the reserve: free disk space that new
+                // records must leave. That ends when only the cleaner's part of the reserve is
+                // left.
                 if partition.holds_state && !self.is_reserve_spent() {
                     access = ReserveAccess::State;
                 }
@@ -234,7 +239,8 @@ impl Appender<'_> {
         let entry = EntrySpec::own(EntryKind::Padding, NO_PARTITION, &body);
         // One attempt is enough. If there is no room, the next commit records the same.
         self.writer.cancel_padding();
-        // Acknowledged batches need the record in reserved space too. Otherwise the few blocks there are saved.
+        // In a segment made of reserved disk space, padding is written only behind batches, whose
+        // durability it must record. Otherwise the few blocks there are saved.
         let has_batches = self.segments.active().is_some_and(|active| active.has_batches());
         let access =
             if has_batches { ReserveAccess::ActiveSegmentOnly } else { ReserveAccess::None };

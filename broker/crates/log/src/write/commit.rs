@@ -92,6 +92,8 @@ impl OpenCommit {
     /// True if an entry of this size still fits the target size. An entry that is larger than the target has a commit
     /// of its own.
     pub fn has_room_for(&self, entry_bytes: usize) -> bool {
+        // The commit header counts LSNs in 32 bits. The next entry may be a gap, which stands for
+        // up to `GAP_LSNS_MAX` entries that the cleaner has removed.
         let has_lsns_left = u64::from(self.lsn_count) + GAP_LSNS_MAX <= u64::from(u32::MAX);
         self.entry_count == 0 || self.len + entry_bytes <= COMMIT_BYTES_TARGET && has_lsns_left
     }
@@ -165,6 +167,7 @@ impl OpenCommit {
         let start = self.len;
         let bytes = header.encode();
         memory.bytes_mut(self.slot)[start..start + ENTRY_HEADER_BYTES].copy_from_slice(&bytes);
+        // Bytes 4 to 8 of an entry's header are its CRC.
         self.digest.update(&bytes[4..8]);
         self.len += header.entry_bytes();
         self.entry_count += 1;

@@ -32,7 +32,8 @@ impl Appender<'_> {
     ) -> Result<EntryHeader, CopyError> {
         let mut header = EntryHeader::decode(io.memory.piece(piece)).map_err(CopyError::Entry)?;
         if header.lsns().contains(&self.tail.next_lsn) {
-            // This log may end inside a gap of the leader's.
+            // A gap entry stands for many LSNs whose entries the leader's cleaner has removed. This
+            // log may have the first of them already, so its copy of the gap begins at its own end.
             header.lsn = self.tail.next_lsn;
         }
         let bytes = header.entry_bytes();
@@ -53,6 +54,8 @@ impl Appender<'_> {
         };
         let is_marker =
             || BatchFlags::of(&io.memory.piece(piece)[ENTRY_HEADER_BYTES..]).is_control();
+        // "State" means the batches of consumer groups and queues. They may use more of a full disk
+        // than records, and so may transaction markers.
         let is_state =
             at.is_some_and(|at| self.partitions.list[at as usize].holds_state || is_marker());
         let (access, bytes_expected) =
@@ -71,6 +74,8 @@ impl Appender<'_> {
         let len = header.body_len as usize;
         let body = Body::Piece(Piece::new(piece.slot, start, len));
         let body_crc = commit.copy_body(io.memory, body, false);
+        // When no replica can read an entry, a repair replaces its body with a mark. That body
+        // matches its own CRC, but not the original one in the header.
         let is_lost = body_crc.is_some_and(|crc| crc != header.body_crc)
             && header.is_lost(&io.memory.piece(piece)[ENTRY_HEADER_BYTES..][..len]);
         let is_sound = body_crc == Some(header.body_crc) || is_lost;
@@ -179,7 +184,9 @@ impl Appender<'_> {
         let at = self.partitions.ensure_at(partition);
         let state = &self.partitions.list[at as usize];
         let expected = state.next_offset;
-        // Offsets jump only behind a gap. One may have come before the cached entries, or before this start.
+        // Offsets may jump forward only behind a gap entry, which replaces removed batches. Either
+        // this log has copied a gap since its start, or the partition has no cached batch, so that
+        // a gap from before the start cannot be ruled out.
         let may_jump = state.cached.is_empty() || self.common.counters.gaps_copied > 0;
         let is_next = found == expected || found > expected && may_jump;
         if !is_next {

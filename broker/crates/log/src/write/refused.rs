@@ -125,6 +125,9 @@ impl RefusedAppends {
     /// True if a segment can take the refused entries now.
     fn has_segment(&self, segments: &Segments) -> bool {
         segments.active().is_some_and(|active| {
+            // An active segment made of the reserve takes new records only once a regular next
+            // segment is ready (`has_next`). If the active segment is full, a prepared one is
+            // needed.
             let is_usable =
                 self.uses_reserve || !active.is_reserved || segments.preparer.has_next();
             is_usable && (!segments.needs_roll() || segments.preparer.is_ready())

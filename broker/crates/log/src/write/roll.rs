@@ -20,13 +20,15 @@ const LOOK_AFTER_ROLL: Nanos = Nanos::from_millis(10);
 impl Appender<'_> {
     /// Begins the first segment after a start. A lane with one copy also starts its epoch there.
     pub fn begin_first_segment(&mut self, io: &mut Io<'_>) {
-        // Only a log with an active segment can free space, so this one may use the reserve.
+        // Only a log with an active segment can free space. So the first segment may use the
+        // reserve: free disk space that new records must leave.
         let bytes = self.segment_sizes().reserved(0);
         self.segments.preparer.demand(bytes, bytes);
         self.segments.preparer.request_reserve(ReserveRequest::of(bytes));
         let Some(prepared) = self.segments.preparer.take_ready() else { return };
         self.activate(io, prepared);
         if !self.common.config.replicated {
+            // Recovery has set the epoch to one above the highest that it found.
             let before = Epoch(self.tail.epoch.0 - 1);
             let appended = self.append_epoch_start(io, before);
             appended.expect("a prepared segment has room for an epoch start");
@@ -45,7 +47,8 @@ impl Appender<'_> {
     ) -> bool {
         let waits_already = self.segments.needs_roll();
         self.segments.request_roll();
-        // The disk may reorder writes, so late zeros could overwrite the footer.
+        // The writer fills the active segment with zeros ahead of its commits. The disk may reorder
+        // writes, so zeros in flight could overwrite the footer that sealing adds.
         if self.writer.is_zero_filling() {
             self.common.counters.rolls_waited += u64::from(!waits_already);
             return false;
@@ -53,6 +56,8 @@ impl Appender<'_> {
 
         let may_use_reserve = access.allows_new_segments();
         let sizes = self.segment_sizes();
+        // `size` is the least size of a regular segment. On a full disk, a segment of reserved
+        // space is tried with the size `preferred`, and then with the size `reserved`.
         let size = sizes.with_entry(bytes);
         let preferred = sizes.with_entry(bytes_expected);
         // Ordinary batches cannot use a segment in reserved disk space, so it only has to suit this entry.

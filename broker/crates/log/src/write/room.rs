@@ -50,6 +50,8 @@ impl Appender<'_> {
             let kept_for_log_starts = if takes_all { 0 } else { self.log_start_reserve_bytes() };
             let footer = active.footer_bound(self.partitions.live_count(), self.tail.epochs.len());
             let end = active.position + blocks(len as u64) + kept_for_log_starts + blocks(footer);
+            // The entry fits the file. A full index ends the segment early, but only if the next
+            // segment is ready: appends never wait because of the index.
             if end <= active.file_bytes && !(has_next && active.is_index_full()) {
                 self.writer.ensure_open(io, active.position, self.tail.next_lsn);
                 return Ok(());

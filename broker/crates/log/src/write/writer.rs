@@ -117,12 +117,15 @@ impl Writer {
     /// linger. Else it gathers entries until it is large enough to join those in flight.
     pub fn is_write_due(&self, config: &LogConfig) -> bool {
         self.begun().is_some_and(|commit| {
+            // The shard holds a small commit back while the disk has a queue.
             if commit.held_until.is_some() && commit.len < config.gather_bytes {
                 return false;
             }
             let lingers = commit.linger_until.is_some();
             let linger_bytes = if lingers { config.linger_bytes } else { 0 };
             let gathers = commit.len < self.gather_bytes(config).max(linger_bytes);
+            // A commit that is large enough is due. A smaller one is due only if it does not
+            // linger, and no other commit is in flight.
             (!gathers || !lingers && self.pipeline.is_empty()) && self.has_room(config)
         })
     }
@@ -323,8 +326,9 @@ impl Writer {
             self.delay_padding(common, io.now.monotonic);
         }
 
-        // Surplus serves consumers that are behind. A busy queue would otherwise keep a block for
-        // each lease and each answer of the last seconds.
+        // The cache may exceed its limit with idle memory of the shard, for consumers that are
+        // behind. Only a commit with records stays as such surplus. A busy queue would otherwise
+        // keep a block for each lease and each answer of the last seconds.
         let config = &common.config;
         self.evict(io.memory, partitions, |bytes, oldest| {
             let stays_as_surplus = config.keeps_cache_surplus && oldest.has_records();

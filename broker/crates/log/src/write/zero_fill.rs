@@ -51,6 +51,8 @@ impl ZeroFill {
         // commit for a lost commit.
         let gap_bytes = blocks((open_bytes + common.config.fill_commit_bytes_max + 1) as u64);
         let position = self.end.max(active.position + gap_bytes);
+        // No fill is due while one is in flight, or while the zeros reach far enough ahead or to
+        // the end of the file.
         if self.is_in_flight()
             || position >= active.file_bytes.min(active.position + AHEAD_BYTES_MIN)
         {

@@ -56,6 +56,9 @@ impl BucketReads {
     pub fn advance(&mut self, common: &mut Common, now: Monotonic, is_closing: bool) {
         let Self { shelf, searches, index, read_failure, alarm } = self;
         let mut on_failure = |failure: ReadFailure| {
+            // An *alarm* tells the controller of a missing or damaged object. It takes two failures
+            // of the same kind in a row, and never comes from a bucket that is merely unavailable.
+            // Any other failure clears the alarm.
             let is_repeated = read_failure
                 .as_ref()
                 .is_some_and(|(before, _)| before.error.kind == failure.error.kind);

@@ -106,6 +106,8 @@ impl BucketReads {
         // A lookup of a recent time must not wait for the bucket (I29).
         let image = cx.tail.upkeep.tier.as_ref();
         let evicted = image.and_then(|image| image.partition(partition.id).evicted_times);
+        // `evicted` has the latest times of all evicted batches. If the goal is later, none of them
+        // matches, and `Found(None)` sends the caller on to the segments.
         if evicted.is_some_and(|times| goal.is_later_than(times)) {
             return Lookup::Found(None);
         }
@@ -197,6 +199,9 @@ impl Question {
             && let Some(found) = index.find(self.partition, start, is_late).await?
         {
             let (extent, pack) = found.first();
+            // Skip a pack whose entries all lie below `from`: the clock has jumped back since, so
+            // they are older than their times say. Also skip a pack whose loss an operator has
+            // accepted.
             if pack.end_lsn > from && !index.bucket().is_given_up(pack.object) {
                 let bytes =
                     pack.read(index.bucket(), index.folder(), self.partition, extent).await?;
@@ -236,6 +241,8 @@ impl Question {
         let last = index.find(self.partition, Offset(self.end.0 - 1), |_| true).await?;
         let of_last = last.map(|found| found.first().0.latest);
 
+        // Try the higher bound first. An extent that begins below `start` proves nothing, since its
+        // highest timestamp may belong to a record in front of `start`.
         for Times { timestamp, .. } in [of_all, of_last].into_iter().flatten() {
             let is_late = |times: Times| times.timestamp.0 >= timestamp.0.max(time);
             let found = index.find(self.partition, self.start, is_late).await?;

@@ -458,8 +458,11 @@ impl Load {
         let state = cx.partitions.get(partition)?;
         let transactions = &cx.tail.transactions;
 
-        // Only a restore leaves an open transaction below the local start, and that ends within moments.
+        // The load ends at the local start. If it stands in for offsets that are corrupt on the
+        // disk, it ends with those.
         let end = state.corrupt_end(from, cx.tail).unwrap_or(state.local_start_announced);
+        // It also ends at the last stable offset. Only a restore leaves an open transaction below
+        // the local start, and that transaction ends within moments.
         let limit = end.min(transactions.stable_end(state));
         let aborted = transactions
             .aborted_in(partition)
@@ -479,6 +482,9 @@ impl Load {
     async fn run(self, index: Index) -> Result<Option<Chunk>, BucketError> {
         let found = index.find(self.partition, self.from, |_| true).await?;
         let bucket: &Bucket = index.bucket();
+        // The root does not list this offset. That counts as a loss only if an operator has
+        // accepted the loss of some object (`has_lost_objects`), and is an error otherwise. `serve`
+        // reports the range of an empty chunk as `MarkedLost`.
         let Some(found) = found else {
             let (memory, used_at) = (bucket.reserve_for_read(0).await, Monotonic(0));
             let lost = Chunk {
@@ -514,13 +520,17 @@ impl Load {
             return Ok(None);
         }
         let memory = bucket.reserve_for_read(bytes).await;
+        // An operator can give up packs. A failure to read such a pack is *accepted* as a loss, and
+        // yields `None`, unless the bucket is merely unavailable.
         let reads = wanted.iter().map(async |(extent, pack)| {
             match pack.read(bucket, index.folder(), self.partition, extent).await {
                 Err(error) if bucket.is_accepted(pack.object, &error) => Ok(None),
                 read => read.map(|bytes| Some((**extent, bytes))),
             }
         });
-        // A chunk ends in front of a loss. Within it, that would pass for the cleaner's work.
+        // The chunk ends in front of the first lost extent, since a hole within it would pass for
+        // compaction. If the very first extent is lost, the chunk is empty and spans the loss.
+        // `serve` then reports that range as `MarkedLost`.
         let extents: Vec<_> =
             try_join_all(reads).await?.into_iter().map_while(|read| read).collect();
         let end = match extents.last() {
@@ -555,6 +565,8 @@ impl Load {
             let Some(found) = index.find(self.partition, end, |_| true).await? else { break };
             let (extent, pack) = found.first();
             let read = pack.read(bucket, index.folder(), self.partition, extent);
+            // The loss ends at a pack that is not given up, or whose read does not confirm the
+            // loss: the pack may be back, or the bucket unavailable.
             if !bucket.is_given_up(pack.object)
                 || !read.await.is_err_and(|error| bucket.is_accepted(pack.object, &error))
             {

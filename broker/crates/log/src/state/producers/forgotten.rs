@@ -38,8 +38,9 @@ impl Forgotten {
         time: i64,
         idle_ms_max: i64,
     ) {
-        // The list of owners spares other users the doubt. It helps only if it is complete, so it
-        // is given up for an owner without a login, or for one too many.
+        // With the list of owners, a retry by any other user is known not to be an evicted one. The
+        // list helps only if it is complete, so it is emptied for an owner without a login, or for
+        // one too many. It then stays empty until all sets have expired.
         let are_owners_known = self.sets.is_empty() || !self.owners.is_empty();
         if are_owners_known && !self.owners.contains(owner) {
             if is_proved(owner) && self.owners.len() < OWNERS_MAX {

@@ -357,10 +357,12 @@ impl Producers {
     /// Evicts from a full table, for a new pair of `writer`. A table with owners may exceed its
     /// bound by an *overdraft*, so that one account does not take another one's recent pairs.
     fn make_room(&mut self, writer: &Account, transactions: &Transactions) {
+        // `name_bytes` is 0 if no pair has a known owner. Such a table just evicts its oldest pair.
         let has_owners = *writer != Account::Unknown || self.by_age.owners().name_bytes() > 0;
         let mut count_max = self.count_max;
         if has_owners {
-            // The second eviction pays back an overdraft.
+            // One eviction makes room for the new pair. A second one shrinks a table that is still
+            // at or above its bound.
             for _ in 0..2 {
                 if let Some(displaced) = self.displaced_by(writer) {
                     self.evict_idle(SPARED_MAX, transactions, |by_age| {
@@ -384,6 +386,8 @@ impl Producers {
             return None;
         }
         let owners = self.by_age.owners();
+        // The candidate is an account with more than twice the writer's pairs, or else the writer.
+        // It loses its oldest pair if that is too old for a retry.
         let displaced = owners.displaced_by(writer);
         let oldest = &self.slots[self.by_age.oldest_of(&displaced)?];
         if self.now.saturating_sub(oldest.time) > RECENT_MS {
@@ -402,7 +406,9 @@ impl Producers {
             });
         }
 
-        // The other account may still need its pair. Only a small writer gets that, once the overdraft is used up too.
+        // The other account's oldest pair may still get a retry, so the table grows into its
+        // overdraft first (`None`). Once that is used up, a small writer takes the other account's
+        // pair, and a large one loses its own.
         let is_small = owners.held_by(writer) <= self.count_max / 16;
         let is_overdrawn = self.len() >= with_overdraft(self.count_max);
         is_overdrawn.then(|| if is_small { displaced } else { writer.clone() })
@@ -527,7 +533,8 @@ fn deduplicate_previous(
     former: PreviousSequence,
 ) -> DedupResult {
     match producer.epoch.cmp(&former.epoch) {
-        // The producer must name the sequence of that older epoch.
+        // The log has no batch of the former epoch. The batch is new, unless it was also sent under
+        // a still older epoch (`has_older`), whose sequence the producer must then name.
         Ordering::Less if former.has_older => return DedupResult::Unknown,
         Ordering::Less => return DedupResult::New,
         // Batches before the producer's current epoch are not remembered.

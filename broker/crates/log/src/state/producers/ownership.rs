@@ -56,7 +56,8 @@ impl Producers {
             return;
         };
 
-        // An owner without a name cannot be told from other owners, and so replaces their pairs.
+        // An owner without a login is foreign to no principal, so `find` matches every pair of this
+        // id. All of them are dropped, and the announced batch begins a new one.
         while !is_proved(&announced.owner)
             && let Some(at) = self.find(announced.partition, announced.producer, &announced.owner)
         {
@@ -101,7 +102,8 @@ impl Producers {
         let is_needed = match own {
             // Another principal uses the id too, so the id alone does not find the pair.
             _ if is_shared => announced != Some(owner),
-            // The batch of the latest announcement may have been refused.
+            // Another principal's announcement is still pending, since its batch was refused. The
+            // fold would take this batch for that principal's.
             Some(_) => announced.is_some_and(|announced| is_foreign(owner, announced)),
             // The pair is new. The `Join` of a transaction may have named its owner already.
             None => self.owner_of_new(batch, transactions) != owner,

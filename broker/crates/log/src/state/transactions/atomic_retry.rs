@@ -54,7 +54,9 @@ impl Transactions {
         // outcome is intact.
         let may_be_corrupt = sent_before && producers.has_lost_batches() && !is_known;
 
-        // If the table of producers has certainly never had this one, no write of it was committed.
+        // The outcome may have been evicted only if that table has been full, and the producer may
+        // have committed a write. The table of producers rules the latter out if it has certainly
+        // never had this producer. Without a partition, it cannot be asked.
         let may_be_evicted = sent_before
             && self.atomic_outcomes.may_have_evicted()
             && (is_known || partition.is_none() || producers.may_have_forgotten(producer, sender));

@@ -74,6 +74,8 @@ impl LaneTransaction {
 
     /// Whether an `End` with this number is meant for this transaction.
     pub fn has_number(&self, number: TransactionNumber) -> bool {
+        // A transaction's number is unknown if its `Join` is corrupt or cleaned. Any number fits
+        // then.
         [number, TransactionNumber::Unknown].contains(&self.number)
     }
 
@@ -110,6 +112,8 @@ impl Transactions {
         if !BatchFlags::of(head).is_transactional() {
             return None;
         }
+        // Ranges sort by partition, producer and last offset. So the first range from this search
+        // key on is the only one that can contain the batch.
         let producer = BatchHeader::decode(head).ok()?.producer_id;
         let from = StoredRange {
             partition,
@@ -331,7 +335,8 @@ impl Transactions {
             self.items.remove_one(&owner, None);
         }
 
-        // These partitions are deleted, or their marker is corrupt.
+        // A marker removes its span. So a span is left only if its partition is deleted, or its
+        // marker is corrupt. It ends here, at its last record.
         for (partition, Range { start: first, end }) in spans {
             self.unstable.remove(&(partition, first));
             let last = Offset(end.0 - 1);

@@ -84,7 +84,9 @@ impl Transactions {
             return true;
         }
 
-        // Several programs may share an account. So it gets an eighth more, for topics that hold less than is left of that.
+        // Several programs may share an account, and one must not block the topics of the others.
+        // So the account may exceed its ceiling by an eighth. The items of this topic count twice
+        // against that limit, so the topic that has filled the share gets none of the extra room.
         let in_topic = topic.flat_map(|partitions| self.items_of(owner, partitions));
         let held_in_topic: usize = in_topic.map(|(_, held)| held).sum();
         wanted + held_in_topic <= ceiling + ceiling / 8

@@ -87,6 +87,7 @@ impl Failures {
             && let Some(alarm) = Alarm::of(error)
         {
             self.has_met_defect = true;
+            // `replace` returns the previous defect, so this asks whether the same one is back.
             if self.suspect.replace(alarm) == Some(alarm) {
                 self.alarm = Some(alarm);
             }
@@ -108,6 +109,8 @@ impl Failures {
         }
         self.count = 0;
         self.has_met_defect = false;
+        // The *claim* is the object that gives the cluster its right to write to the bucket. Its
+        // alarm is the only one that ends with a success, and needs no repair.
         self.alarm.take_if(|alarm| *alarm == Alarm::Claim);
     }
 

@@ -171,6 +171,8 @@ impl UploadHandler<'_> {
         let folder = image.folder(self.common.config.lane);
         let random = Random::new(self.common.new_nonce());
         let last = image.number();
+        // Uploads are numbered. If all brokers support repairs, each generation has its own range
+        // of numbers, and the image notes the numbers that are skipped to reach it.
         let number =
             if access.may_repair { image.skipped.next_number(last, generation) } else { last + 1 };
         let upload = Upload::new(access.bucket.clone(), folder, number, random);
@@ -255,7 +257,9 @@ impl UploadHandler<'_> {
                 let rest = scan.finish(lane, generation, self.log, access, starts, io.now.wall);
                 Stage::writing(rest, turn)
             }
-            // No other replica can repair the entry, but the old backup may still have it.
+            // A lane with one copy cannot repair the unreadable entry, but the old backup may still
+            // have it. So keep that backup, unless a restore point or an erasure waits for the
+            // renewal.
             Ok(ScanState::Unreadable(_))
                 if scan.is_optional_renewal() && !self.common.config.replicated =>
             {
@@ -342,6 +346,8 @@ impl UploadHandler<'_> {
 
         let is_slow = now >= turn.began_at + patience;
         let is_nearly_full = 4 * tail.transactions.item_count() >= 3 * config.transaction_items_max;
+        // The lane tracks a limited number of transactions and aborted ranges. `purged_round` is
+        // `Some` while a purge, which frees some of them, is waiting to end.
         if is_slow && is_nearly_full && compactor.purged_round(&tail.upkeep).is_some() {
             self.cancel_read();
             self.uploader.stage = self.give_up(now);
@@ -360,7 +366,8 @@ impl UploadHandler<'_> {
         let config = &self.common.config;
         let (Some(image), Some(access)) = (self.log.image(), &config.bucket) else { return false };
         let excludes_cut = self.uploader.turn().is_some_and(|turn| turn.excludes_cut);
-        // The result of a repair may call for a renewal.
+        // A restore point needs a backup of this generation. A repair may just have set the
+        // backup's generation back to force a renewal, so an image that is only proposed counts.
         let image = self.uploader.proposed().map_or(image, |proposed| proposed);
         !excludes_cut
             && !self.uploader.is_repair_due(access, config.lane)

@@ -161,8 +161,12 @@ impl Uploader {
     pub fn trusts_root(&self, common: &Common, log: LogView<'_>, now: Monotonic) -> bool {
         let trust = common.config.ticks(ROOT_TRUST_TICKS);
         let is_checked = matches!(self.root_check, RootCheck::Passed(at) if now <= at + trust);
-        // A low disk does not wait for a bucket that is absent (I29).
+        // A low disk does not wait for the check while uploads fail, as in an outage (I29). That
+        // never overrides a *defect*: a missing or damaged object in the bucket.
         let cannot_wait = self.failure().is_some() && log.is_disk_low(common);
+        // A defect stops eviction until an upload succeeds. The same defect twice raises an
+        // *alarm*, which stops eviction until a repair has rebuilt the root. The alarm counts only
+        // if all brokers support repairs (`may_repair`).
         let may_repair = common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
         let awaits_repair = may_repair && self.failures.alarm().is_some();
         (is_checked || cannot_wait) && !awaits_repair && !self.failures.has_met_defect()
@@ -177,6 +181,8 @@ impl Uploader {
 
     /// A repair comes before any other upload, and again if one of those meets a new defect.
     fn is_repair_due(&self, access: &BucketAccess, lane: LaneId) -> bool {
+        // The controller orders repairs in numbered rounds. Round 0 means that the next round has
+        // not begun.
         let Some(order) = access.repair_of(lane).filter(|order| order.round != 0) else {
             return false;
         };

@@ -81,6 +81,8 @@ impl RestorePoint {
     ) -> bool {
         let (Step::Preparing, Some(image)) = (&self.step, &tail.upkeep.tier) else { return false };
 
+        // Remember each segment with entries that are not uploaded. Its *nonce* is a random id that
+        // changes with a rewrite, so `on_scanned` can tell whether the cleaner came first.
         let sealed =
             segments.sealed_with_entries().filter(|sealed| sealed.end_lsn > image.uploaded_end);
         let active = segments.active().map(|active| active.nonce);

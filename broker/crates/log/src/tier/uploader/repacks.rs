@@ -102,8 +102,12 @@ impl Repack {
         // A repack comes regularly also in an idle lane, so it adds the times that a restore or an
         // upgrade has left unknown.
         let mut has_changed = repacked.has_changed;
+        // `next` is `None` when the repack has reached the last catalog. The owed pass is then
+        // complete, and the root must be stored without its flag.
         has_changed |= repacked.next.is_none() && std::mem::take(&mut root.owes_erasure);
-        // No catalog says which other topics these packs have, so an erasure takes them all.
+        // *Withheld* batches are intact, but count as lost since their transaction's outcome is
+        // lost. The root keeps their packs until the batches expire. An erasure drops them all,
+        // since no catalog says which other topics those packs have.
         let withheld_count = root.withheld.len();
         root.withheld
             .retain(|batches| !is_erasure && !starts.is_dead(batches.partition, batches.next));

@@ -59,7 +59,9 @@ impl Schedule<'_> {
         let config = &self.common.config;
         let Uploader { point, repacks, .. } = self.uploader;
 
-        // The latest root may be that of the previous leader, and is certain only once it is committed.
+        // Wait until the latest lane checkpoint is committed, since its root may be an uncertain
+        // one of the previous leader. `cleanable_end` is 0 until then. It is also 0 if no entry
+        // precedes that checkpoint, which `checkpoint_end > 1` rules out.
         let LogView { tail, replica, .. } = self.log;
         if replica.cleanable_end(config, tail) == Lsn(0) && tail.upkeep.checkpoint_end > 1 {
             return None;
@@ -74,7 +76,8 @@ impl Schedule<'_> {
             return Some(Task::Repair);
         }
 
-        // A defect is looked at again at once, since only its repetition raises an alarm.
+        // A *defect* is a missing or damaged object. The leader looks at it again at once, since
+        // only its repetition raises an alarm at the controller.
         let is_in_doubt = self.uploader.root_check == RootCheck::Wanted
             || self.uploader.failures.has_met_defect();
         let check = is_in_doubt.then_some(Task::CheckRoot);
@@ -167,6 +170,8 @@ impl Schedule<'_> {
         let Backup { bytes, renewed_bytes, renewed_at, .. } = self.image.backup;
         let dead_bytes_min =
             due_bytes(&self.common.config, self.access).max(segments.stored_bytes() / 8);
+        // `bytes` is the backup's size now, and `renewed_bytes` its size after the last renewal.
+        // The backup must be well over twice as large as both that size and the live records.
         let is_mostly_dead = bytes > 2 * live.max(renewed_bytes) + dead_bytes_min;
 
         let is_old = self.now.wall.0.abs_diff(renewed_at.0) >= RENEWAL_MS;
