@@ -37,9 +37,11 @@ const SKIP_MAX: u64 = POSITION_MAX / 4;
 pub struct LogReplay {
     producers: Producers,
     epochs: Epochs,
+    /// Counts missing LSNs, so that no offset is used twice. A checkpoint or a footer resets it.
     lost: LostEntries,
     segment: SegmentReplay,
     /// A walk has met unreadable entries, which may be batches of a producer or the outcome of its atomic write.
+    /// It is never reset, and makes recovery forget all producers.
     has_missed: bool,
     replays: Vec<(EntryHeader, Vec<u8>)>,
     /// Append time of the last entry.
@@ -90,7 +92,8 @@ impl LostEntries {
         if !self.is_witnessed
             && let Some(first) = self.first
         {
-            // The lost checkpoint described the data of dropped segments. It may have been all that a partition had.
+            // No readable checkpoint describes the dropped segments before `first`, which may have had all
+            // records of a partition. So all their entries count as lost. LSNs begin at 0.
             self.count = self.count.saturating_add(first.0);
             self.end = self.end.max(first);
         }
@@ -222,7 +225,7 @@ impl LogReplay {
                     .find(|accepted| accepted.position == *position)
                     .copied();
             }
-            // The decision has taken a segment with a footer for a single commit.
+            // A segment with a footer has a single `Accepted`, which spans all its commits.
             Item::Commit { .. } => self.segment.current = self.segment.accepted.first().copied(),
             Item::Entry { header, position, body } => {
                 // A gap entry stands for many LSNs that the cleaner has removed. If the log was

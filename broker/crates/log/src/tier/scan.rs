@@ -8,8 +8,9 @@
 //! read or one store at a time.
 //!
 //! A *pack* is an object with batches, a *catalog* indexes some packs, and the *root* lists the
-//! catalogs. The *history* has the partitions that only expire, and the *backup* all others. A
-//! *renewal* uploads the whole backup again. A *cut* is the lane's end in a restore point.
+//! catalogs. The *history* has the partitions that only expire, and the *backup* all others. The
+//! history serves consumers, and the backup only restores. A *renewal* uploads the whole backup
+//! again, without what the cleaner has removed since. A *cut* is the lane's end in a restore point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -189,7 +190,8 @@ impl Scan {
         matches!(self.wait, Wait::Nothing).then(|| self.pace.resume_at().max(self.allowed_at))
     }
 
-    /// Stores a pack that is full, or reads on. `keeps_all`: a cut waits, so the present log starts do not count.
+    /// Stores a pack that is full, or reads on. With `keeps_all`, a cut is taken but not stored yet.
+    /// Expired batches are then uploaded too, since they may have been alive at the cut.
     ///
     /// # Errors
     /// The bucket has failed.
@@ -505,7 +507,8 @@ impl Scan {
         async move {
             let mut root = self.upload.load_root(self.image.root, generation).await?;
             self.extend_catalogs(&mut root, &aborted, &starts).await?;
-            // A starting broker may not know the cluster version yet, but the root shows it.
+            // `root.open` needs cluster version 4, as `may_repair` does. A starting broker may not know
+            // the version yet, but a root that has the field proves it.
             if may_repair || root.open.is_some() {
                 root.open = Some(open);
             }
