@@ -121,10 +121,18 @@ impl Plan {
 /// start of its piece, so that rounding errors do not add up.
 fn piecewise(pieces: Vec<(u64, f64)>) -> Schedule {
     let mut next_start = 0;
+    // The share of an interval that is left until the next record. Without it, each piece would
+    // begin with a record, and many short pieces would exceed their rate.
+    let mut next_phase = 0.0;
     Box::new(pieces.into_iter().flat_map(move |(end, per_second)| {
         let start = std::mem::replace(&mut next_start, end);
-        let time = move |count: u64| start + (count as f64 * SECOND / per_second) as u64;
-        (0..).map(time).take_while(move |time| *time < end)
+        let intervals = end.saturating_sub(start) as f64 / SECOND * per_second;
+        let phase = next_phase;
+        let count = (intervals - phase).ceil();
+        next_phase = phase + count - intervals;
+
+        let time = move |index: u64| start + ((index as f64 + phase) * SECOND / per_second) as u64;
+        (0..count as u64).map(time)
     }))
 }
 
@@ -224,6 +232,12 @@ mod tests {
         let plan = |steps| Plan::Step { from_per_second: 100.0, to_per_second: 300.0, steps };
         assert_eq!(rates(&plan(3), 6.0), [100, 100, 200, 200, 300, 300]);
         assert_eq!(rates(&plan(1), 1.0), [100]);
+    }
+
+    #[test]
+    fn steps_that_are_shorter_than_an_interval_keep_their_rate() {
+        let ramp = Plan::Step { from_per_second: 10.0, to_per_second: 20.0, steps: 200 };
+        assert_eq!(all(&ramp, 2.1, 0).len(), 32); // 31.5 at the mean rate
     }
 
     #[test]

@@ -400,7 +400,8 @@ fn figures(scenario: &Scenario, samples: &Samples) -> Figures {
 fn checked(measured: &Measured) -> Checked {
     let (result, counts) = (&measured.checked, measured.checked.total());
     let mut anomalies: Vec<String> = result.anomalies.iter().map(ToString::to_string).collect();
-    let mut found = result.anomalies_found();
+    anomalies.extend(result.unread.iter().map(|reason| format!("not verified: {reason}")));
+    let mut found = result.anomalies_found() + result.unread.len() as u64;
     for (number, reader) in (1..).zip(measured.further_readers()) {
         if !reader.is_clean() {
             found += reader.anomalies.max(1);

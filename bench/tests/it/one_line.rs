@@ -1,5 +1,6 @@
 //! A load test without a file, and the topics that it leaves on running brokers.
 
+use std::process::Child;
 use std::time::Duration;
 
 use corelog::{Admin, Client, Position};
@@ -110,6 +111,38 @@ fn interrupted_kafka_run_is_reported_and_deletes_its_topics() {
     interrupt_run("kafka", |broker| broker.kafka_addresses()[0].to_string());
 }
 
+fn wait_for_load(admin: &Admin, run: &mut Child) {
+    let has_load = |topic: &String| {
+        admin.offsets(topic, 0, Position::End).is_ok_and(|offsets| offsets.committed_end.0 > 10)
+    };
+    while !bench_topics(admin).iter().any(has_load) {
+        assert_eq!(run.try_wait().unwrap(), None);
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn broker_that_dies_fails_the_run_which_keeps_its_figures() {
+    let Some((_machine, folder)) = machine::shared() else { return };
+    let broker = Broker::start(config(folder.path())).unwrap();
+    let client = Client::builder().address(broker.address()).connect().unwrap();
+    let line = format!(
+        "run --rate 20 --duration 5m --warm-up 0s --keep-topics --broker {}",
+        broker.address()
+    );
+    let out = folder.path().join("out");
+    let mut run = measuring(&words(&line), &out).spawn().unwrap();
+    wait_for_load(&client.admin(), &mut run);
+
+    broker.stop();
+    assert_eq!(run.wait().unwrap().code(), Some(1));
+    let result = result(&out);
+    assert!(result["figures"]["response"]["count"].as_u64() > Some(0));
+    let anomalies = result["verdict"]["anomalies"].to_string();
+    assert!(anomalies.contains("not verified: the consumer failed"), "{anomalies}");
+    assert!(!anomalies.contains("lost"), "{anomalies}");
+}
+
 fn interrupt_run(driver: &str, address: fn(&Broker) -> String) {
     let Some((_machine, folder)) = machine::shared() else { return };
     let broker = Broker::start(config(folder.path())).unwrap();
@@ -123,14 +156,7 @@ fn interrupt_run(driver: &str, address: fn(&Broker) -> String) {
     let (tee, pipe) = std::io::pipe().unwrap();
     let mut command = measuring(&words(&line), &out);
     let mut run = command.stdout(pipe.try_clone().unwrap()).stderr(pipe).spawn().unwrap();
-
-    let has_load = |topic: &String| {
-        admin.offsets(topic, 0, Position::End).is_ok_and(|offsets| offsets.committed_end.0 > 10)
-    };
-    while !bench_topics(&admin).iter().any(has_load) {
-        assert_eq!(run.try_wait().unwrap(), None);
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_for_load(&admin, &mut run);
 
     // Ctrl-C ends all programs of a pipeline.
     drop(tee);

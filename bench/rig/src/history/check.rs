@@ -12,6 +12,11 @@ use super::{
 const QUORUM: u64 = 2;
 
 impl History {
+    /// Notes that the reader has given up. The records that it lacks then count as unread, and not as lost.
+    pub fn on_read_failed(&mut self, reason: String) {
+        self.result.unread.push(reason);
+    }
+
     /// Checks the run. `partitions`: those that must have been read to their ends; none when streaming.
     pub fn check(mut self, partitions: &[Partition]) -> CheckResult {
         let last = self.readings.iter().position(|reading| reading.reader == Reader::Last);

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 pub use machine::Machine;
 pub use processes::Processes;
 use progress::Meter;
@@ -148,6 +148,8 @@ pub struct Finished {
     pub fan_out: Vec<CatchUp>,
     /// Errors of the consumer.
     pub read_errors: Vec<anyhow::Error>,
+    /// Records that the consumer has read.
+    read_count: u64,
 }
 
 impl<'a> Prepared<'a> {
@@ -256,8 +258,9 @@ impl<'a> Prepared<'a> {
         })?;
         let mut read_errors = Vec::new();
         run.read_errors.take(&mut read_errors);
+        let read_count = run.read_count.into_inner();
         let results = run.results.into_inner().unwrap_or_else(PoisonError::into_inner);
-        Ok((value, Finished { results, catch_up, fan_out, read_errors }))
+        Ok((value, Finished { results, catch_up, fan_out, read_errors, read_count }))
     }
 }
 
@@ -449,8 +452,11 @@ pub fn measure(
                 Ok((resources, machine, interrupted_at))
             })
         })?;
-    if let Some(error) = finished.read_errors.into_iter().next() {
-        return Err(error);
+
+    // A consumer that has never worked is a mistake of the setup. A later failure is a result.
+    if let Some(error) = finished.read_errors.first() {
+        ensure!(finished.read_count > 0, "{error}");
+        finished.results.history.on_read_failed(error.to_string());
     }
     if interrupt.is_raised() {
         finished.catch_up.retain(|reader| reader.is_complete || reader.anomalies > 0);
@@ -472,7 +478,7 @@ pub fn measure(
 
     // The backlog comes last, since emptying the caches may restart the brokers and so reset their counters.
     let mut backlog = None;
-    if scenario.readers.backlog && !interrupt.is_raised() {
+    if scenario.readers.backlog && !interrupt.is_raised() && checked.unread.is_empty() {
         let plan = topic_plan(scenario, &content);
         processes.empty_caches(&plan)?;
 

@@ -303,9 +303,7 @@ impl Log {
 
         // A finished read has just queued its answer as an event for the shard. If the compactor
         // made the read, that event is taken back and given to the scan of the compactor.
-        let is_answer = |event: &mut LogEvent| {
-            matches!(event, LogEvent::ReadDone { read: answered, .. } if *answered == read)
-        };
+        let is_answer = |event: &mut LogEvent| matches!(event, LogEvent::ReadDone { read: answered, .. } if *answered == read);
         if let Some(scan) = compactor.reader(read)
             && let Some(LogEvent::ReadDone { answer, pieces, .. }) =
                 cx.common.events.pop_back_if(is_answer)
