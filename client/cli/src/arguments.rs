@@ -15,7 +15,7 @@ const EXAMPLES: &str = "\
 Examples:
   corelog topic create orders --partitions 4  create a topic
   echo '3 apples' | corelog produce orders    store each line as a record
-  corelog consume orders --follow             print all records, and wait for more
+  corelog consume orders --follow             print all records, and new ones
   corelog cluster status                      show the problems of the cluster";
 
 const COMMON: &str = "Options of all commands";

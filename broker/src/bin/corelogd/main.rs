@@ -30,7 +30,7 @@ Signals:
   SIGHUP           reload the log level, the cluster key and the certificates
 
 Files of the systemd unit:
-  /etc/corelog/corelogd.toml  the configuration; `corelogd --print-config` explains every setting
+  /etc/corelog/corelogd.toml  the settings, which `--print-config` explains
   /etc/corelog/cluster.key    the key of a secured cluster, from `corelogd init`
   /var/lib/corelog/data       the data directory
 
@@ -46,7 +46,7 @@ Exit codes:
   72  the identity file is damaged
   73  the disk is full
   74  fewer cores than shards
-  75  a data directory cannot be written, is not mounted, or has lost its folders
+  75  a data directory is not writable, not mounted, or has lost its folders
   76  the runtime failed
   77  the graceful stop took too long";
 
