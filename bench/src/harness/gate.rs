@@ -136,15 +136,17 @@ impl Objective {
         (1.0 / (1.0 - self.quantile)).round() as u64
     }
 
-    /// A disturbed machine may double a response time, and add its longest stall to it.
+    /// A disturbed machine may double a response time. Its longest stall adds to that only in the
+    /// tail, since it delays few records.
     pub fn is_within_disturbance(self, reached_ns: u64, machine: &Machine) -> bool {
-        reached_ns < 2 * self.nanos + machine.jitter_max_ns
+        let stall_ns = if self.quantile >= 0.9 { machine.jitter_max_ns } else { 0 };
+        reached_ns < 2 * self.nanos + stall_ns
     }
 
     fn judge(self, outcome: &Outcome, response: &Latencies) -> Check {
         let reached = response.at(self.quantile);
         let missed = match outcome.figures.unsent {
-            0 => format!("{self} is missed with {}", show(reached)),
+            0 => format!("{self} is missed with a response time of {}", show(reached)),
             unsent => format!("{self} is missed with {} unsent records", thousands(unsent as f64)),
         };
 
@@ -161,7 +163,14 @@ impl Objective {
                 );
                 return Check::new(Status::Unknown, &finding);
             }
-            Check::new(Status::Passed, &format!("{self} is met with {}", show(reached)))
+            let finding = format!("{self} is met with a response time of {}", show(reached));
+            if outcome.is_interrupted {
+                return Check::new(
+                    Status::Unknown,
+                    &format!("{finding}, but the run was interrupted"),
+                );
+            }
+            Check::new(Status::Passed, &finding)
         } else if machine.bench_limit().is_some() {
             Check::new(Status::Unknown, &format!("{missed}, but the bench was at its limit"))
         } else if outcome.figures.unsent > 0 {
@@ -170,7 +179,10 @@ impl Objective {
                 &format!("{self} is missed, since the broker did not keep up"),
             )
         } else if may_be_the_machine {
-            Check::new(Status::Unknown, &format!("{missed}, but the machine was disturbed"))
+            let stall = show(machine.jitter_max_ns);
+            let finding =
+                format!("{missed}, but the machine was disturbed, with stalls of up to {stall}");
+            Check::new(Status::Unknown, &finding)
         } else {
             Check::new(Status::Failed, &missed)
         }
@@ -223,5 +235,13 @@ mod tests {
             Status::Unknown
         );
         assert_eq!(status(99, 1, |_| {}), Status::Unknown);
+        assert_eq!(status(100, 1, |run| run.is_interrupted = true), Status::Unknown);
+    }
+
+    #[test]
+    fn stall_of_the_machine_excuses_a_tail_but_no_median() {
+        let machine = Machine { jitter_max_ns: 1_000, ..Machine::default() };
+        assert!(Objective { quantile: 0.99, nanos: 10 }.is_within_disturbance(500, &machine));
+        assert!(!Objective { quantile: 0.5, nanos: 10 }.is_within_disturbance(500, &machine));
     }
 }

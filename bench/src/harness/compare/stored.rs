@@ -1,9 +1,11 @@
 //! Takes the sides from two stored results, or from one and its repetition.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
 use corelog_rig::verdict::{Block, Pairing};
+use serde_json::Value;
 
 use super::{Arguments, Noise, Sides, quiet};
 use crate::harness::folder::Stored;
@@ -127,5 +129,36 @@ fn differences(a: &Outcome, b: &Outcome) -> Vec<String> {
         ("meaning of an acknowledgment", &a.about.ack, &b.about.ack),
     ];
     let changed = facts.into_iter().filter(|(_, a, b)| a != b);
-    changed.map(|(name, a, b)| format!("The {name} differs. A: {a}. B: {b}.")).collect()
+    let mut notes: Vec<_> =
+        changed.map(|(name, a, b)| format!("The {name} differs. A: {a}. B: {b}.")).collect();
+
+    let [a, b] = [a, b].map(|run| serde_json::to_value(&run.scenario).unwrap_or_default());
+    add_different_keys("", &a, &b, &mut notes);
+    notes
+}
+
+/// Adds a note for each key of the scenarios that differs at or below `path`.
+fn add_different_keys(path: &str, a: &Value, b: &Value, notes: &mut Vec<String>) {
+    if let (Value::Object(keys_a), Value::Object(keys_b)) = (a, b) {
+        let keys: BTreeSet<_> = keys_a.keys().chain(keys_b.keys()).collect();
+        for key in keys {
+            let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+            add_different_keys(&path, &a[key], &b[key], notes);
+        }
+    } else if a != b && !["title", "about"].contains(&path) {
+        notes.push(format!("The key `{path}` differs. A: {a}. B: {b}."));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_in_which_two_scenarios_differ_is_named() {
+        let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
+        let [a, mut b] = [stored; 2].map(|folder| Outcome::read(folder.as_ref()).unwrap());
+        b.scenario.readers.work_us = 20;
+        assert_eq!(differences(&a, &b), ["The key `readers.work_us` differs. A: 0. B: 20."]);
+    }
 }
