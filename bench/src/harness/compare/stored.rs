@@ -146,6 +146,8 @@ fn add_different_keys(path: &str, a: &Value, b: &Value, notes: &mut Vec<String>)
             add_different_keys(&path, &a[key], &b[key], notes);
         }
     } else if a != b && !["title", "about"].contains(&path) {
+        let [a, b] =
+            [a, b].map(|value| if value.is_null() { "not set".into() } else { value.to_string() });
         notes.push(format!("The key `{path}` differs. A: {a}. B: {b}."));
     }
 }
@@ -159,6 +161,6 @@ mod tests {
         let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
         let [a, mut b] = [stored; 2].map(|folder| Outcome::read(folder.as_ref()).unwrap());
         b.scenario.readers.work_us = 20;
-        assert_eq!(differences(&a, &b), ["The key `readers.work_us` differs. A: 0. B: 20."]);
+        assert_eq!(differences(&a, &b), ["The key `readers.work_us` differs. A: not set. B: 20."]);
     }
 }
