@@ -11,15 +11,10 @@ use serde_json::Value;
 
 use crate::support::{bench, succeeds};
 
-/// The loads of the chart, in its order.
-const LOADS: [&str; 7] = [
-    "latency",
-    "replicated",
-    "throughput",
-    "partitions",
-    "fan-out",
-    "wide-following",
-    "cold-backlog",
+/// Each chart with its loads, in their order.
+const CHARTS: [(&str, [&str; 5]); 2] = [
+    ("chart.svg", ["rate-1000", "rate-4000", "rate-16000", "throughput", "cold-backlog"]),
+    ("further.svg", ["latency", "replicated", "partitions", "fan-out", "wide-following"]),
 ];
 
 fn repository() -> PathBuf {
@@ -116,19 +111,21 @@ fn stored(load: &str) -> Value {
 }
 
 #[test]
-fn chart_is_drawn_from_the_stored_results() {
+fn charts_are_drawn_from_the_stored_results() {
     let folder = tempfile::tempdir().unwrap();
-    let drawn = folder.path().join("chart.svg");
-    succeeds(bench(&["chart", "--out"]).arg(&drawn).args(LOADS.map(stored_folder)));
-    assert!(
-        read(drawn) == read("bench/results/beside-kafka/chart.svg"),
-        "draw it again with `corelog-bench chart`"
-    );
+    for (chart, loads) in CHARTS {
+        let drawn = folder.path().join(chart);
+        succeeds(bench(&["chart", "--out"]).arg(&drawn).args(loads.map(stored_folder)));
+        assert!(
+            read(drawn) == read(Path::new("bench/results/beside-kafka").join(chart)),
+            "draw {chart} again with `corelog-bench chart`"
+        );
+    }
 }
 
 #[test]
 fn stored_results_are_those_of_the_loads_that_the_command_runs() {
-    for load in LOADS {
+    for load in CHARTS.into_iter().flat_map(|(_, loads)| loads) {
         let files = ["bench/scenarios/beside-kafka", "bench/scenarios"]
             .map(|folder| repository().join(folder).join(format!("{load}.toml")));
         let file = files.iter().find(|file| file.exists()).unwrap();
@@ -165,7 +162,8 @@ fn facts() -> Vec<String> {
         let (text, pattern) = (read(path), Regex::new(pattern).unwrap());
         pattern.captures(&text).unwrap_or_else(|| panic!("{path} lacks {pattern}"))[1].to_owned()
     };
-    let (host, defaults) = (&stored("latency")["host"], corelog_broker::config::Config::default());
+    let host = &stored("throughput")["host"];
+    let defaults = corelog_broker::config::Config::default();
     vec![
         format!("Rust {}", env!("CARGO_PKG_RUST_VERSION")),
         // The bench needs the newest kernel of all programs.
@@ -176,7 +174,7 @@ fn facts() -> Vec<String> {
         found("broker/testing/install/container", r"kcat -b (\S+)"),
         found("broker/crates/bucket/src/lib.rs", "(S3)"),
         found("Cargo.toml", r#"license = "(.*)""#),
-        found("bench/results/beside-kafka/latency/beside-kafka.json", r"(Kafka [\d.]+) with"),
+        found("bench/results/beside-kafka/throughput/beside-kafka.json", r"(Kafka [\d.]+) with"),
         format!("{} cores of an {}", host["cores"], host["processor"].as_str().unwrap()),
         // `broker/testing/install/readme` connects to Kafka's port, and finds the console's address in the broker's log.
         format!("ports {} and 9092", defaults.listen.port()),

@@ -28,6 +28,7 @@ pub struct Arguments {
 }
 
 const PANELS_PER_ROW: usize = 2;
+const SERIES_NOTES_PER_LINE: usize = 3;
 
 /// All lengths are in pixels.
 const WIDTH: u32 = 800;
@@ -179,8 +180,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         println!("{warning}");
     }
     for report in &reports {
-        if let Some(warning) = panel_warning(report) {
-            println!("{}: {warning}", report.scenario.title);
+        if let Some(note) = panel_note(report) {
+            println!("{}: {note}", report.scenario.title);
         }
     }
     Ok(())
@@ -195,15 +196,15 @@ fn read(folder: &Path) -> Result<Report> {
     Ok(report)
 }
 
-/// The red note of a load whose figures cannot be compared.
+/// The note of a load that the machine has disturbed too often for a winner.
 ///
 /// Sides are compared only within a load, so each load is judged alone, as in its report.
-fn panel_warning(report: &Report) -> Option<String> {
+fn panel_note(report: &Report) -> Option<String> {
     let counts = report.disturbances();
     counts.prevent_comparison().then(|| format!("{} of {} disturbed", counts.disturbed, counts.all))
 }
 
-/// The red line that counts the disturbed measurements of all loads, and explains the panels' notes.
+/// The line that counts the disturbed measurements of all loads, and explains the panels' notes.
 fn overall_warning(reports: &[Report]) -> Option<String> {
     let sides = reports.iter().flat_map(|report| &report.sides);
     let Disturbances { disturbed, all } = Disturbances::of(sides);
@@ -211,9 +212,9 @@ fn overall_warning(reports: &[Report]) -> Option<String> {
         return None;
     }
 
-    let mut warning = format!("{disturbed} of {all} measurements were disturbed.");
+    let mut warning = format!("The machine disturbed {disturbed} of {all} measurements.");
     if reports.iter().any(|report| report.disturbances().prevent_comparison()) {
-        warning.push_str(" The figures of a load marked as disturbed cannot be compared.");
+        warning.push_str(" In a load that is marked as disturbed, only a factor of two counts.");
     }
     Some(warning)
 }
@@ -254,12 +255,12 @@ impl Picture {
     fn add_series(&mut self, series: &Series<'_>) {
         self.y += ROW_GAP + LINE_HEIGHT;
         self.add_text(PANELS_LEFT, self.y, "load", &series.title());
-        for (rate, report) in series.reports() {
-            if let Some(warning) = panel_warning(report) {
-                self.y += LINE_HEIGHT;
-                let text = format!("at {}/s: {warning}", thousands(rate));
-                self.add_text(PANELS_LEFT, self.y, "warning", &text);
-            }
+        let note_at =
+            |(rate, report)| Some(format!("{} at {}/s", panel_note(report)?, thousands(rate)));
+        let notes: Vec<_> = series.reports().filter_map(note_at).collect();
+        for line in notes.chunks(SERIES_NOTES_PER_LINE) {
+            self.y += LINE_HEIGHT;
+            self.add_text(PANELS_LEFT, self.y, "soft", &line.join(", "));
         }
 
         self.y += LINE_HEIGHT;
@@ -324,7 +325,7 @@ impl Picture {
         _ = writeln!(self.body, r#"<path d="{path}" class="{class}"/>"#);
     }
 
-    /// A warning has its own line below the title, since a title may fill the panel's width.
+    /// A note has its own line below the title, since a title may fill the panel's width.
     fn add_titles(&mut self, row: &[Report]) {
         let top = self.y + ROW_GAP;
         for (index, report) in row.iter().enumerate() {
@@ -335,9 +336,9 @@ impl Picture {
                 self.add_text(left, y, "load", &line);
             }
 
-            if let Some(warning) = panel_warning(report) {
+            if let Some(note) = panel_note(report) {
                 y += LINE_HEIGHT;
-                self.add_text(left, y, "warning", &warning);
+                self.add_text(left, y, "soft", &note);
             }
             self.y = self.y.max(y);
         }
@@ -513,9 +514,11 @@ mod tests {
 
             let chart = Picture::of(&[report]).body;
             assert_eq!(chart.contains(BEST), is_tolerated);
-            assert_eq!(chart.contains("cannot be compared"), !is_tolerated);
+            assert_eq!(chart.contains("only a factor of two counts"), !is_tolerated);
             assert_eq!(chart.contains(&format!(">{disturbed} of 12 disturbed<")), !is_tolerated);
-            assert!(chart.contains(&format!(">{disturbed} of 12 measurements were disturbed.")));
+            assert!(
+                chart.contains(&format!(">The machine disturbed {disturbed} of 12 measurements."))
+            );
         }
     }
 
@@ -523,9 +526,9 @@ mod tests {
     fn disturbed_load_has_no_winner_beside_a_quiet_load() {
         let picture = Picture::of(&[report(7), report(1)]);
         assert_eq!(picture.body.matches(BEST).count(), 1);
-        assert_eq!(picture.body.matches(r#"class="warning""#).count(), 2);
+        assert_eq!(picture.body.matches(r#"class="warning""#).count(), 1);
         assert!(picture.body.contains(">7 of 12 disturbed<"));
-        assert!(picture.body.contains(">8 of 24 measurements"));
+        assert!(picture.body.contains(" 8 of 24 measurements"));
     }
 
     #[test]
