@@ -378,7 +378,7 @@ fn group_is_stuck_while_a_member_keeps_revoked_partitions() {
     let join =
         || client.join(GroupConfig::new("billing", ["orders"]).assume_done_on_next_recv()).unwrap();
     let mut blocked = join();
-    blocked.recv_blocking(PATIENCE).unwrap().unwrap();
+    let _ = blocked.recv_blocking(PATIENCE).unwrap().unwrap();
     let mut second = join();
     second.recv_blocking(Duration::from_millis(100)).unwrap();
     operator.sees(&brokers[0], DEGRADED, "group_stuck", "group \"billing\" is stuck");
@@ -400,7 +400,7 @@ fn group_that_stalls_at_a_record_or_has_lost_records_is_named() {
         .processing_max(Duration::from_secs(1));
     let stalled = [(); 2].map(|()| {
         let mut member = client.join(config.clone()).unwrap();
-        member.recv_blocking(PATIENCE).unwrap().unwrap();
+        let _ = member.recv_blocking(PATIENCE).unwrap().unwrap();
         member
     });
     operator.sees(

@@ -178,7 +178,7 @@ impl Actor<'_> {
             GroupConfig::new(ATTACK, [topic]).assume_done_on_next_recv().instance(ATTACK);
         config.session_timeout = session_timeout;
         let mut member = other.join(config).unwrap();
-        member.recv_blocking(PATIENCE).unwrap().unwrap();
+        let _ = member.recv_blocking(PATIENCE).unwrap().unwrap();
         drop((member, other));
         self.open("group?name={}", "Reset offsets", &[]);
         self.scene.browser.sees(".preview", "Stop its consumers first");

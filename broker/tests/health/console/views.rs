@@ -84,7 +84,7 @@ fn views_follow_the_rights_of_their_user_and_report_a_lost_quorum() {
     let mut member = client
         .join(GroupConfig::new(ATTACK, ["orders"]).assume_done_on_next_recv().instance(ATTACK))
         .unwrap();
-    member.recv_blocking(crate::PATIENCE).unwrap().unwrap();
+    let _ = member.recv_blocking(crate::PATIENCE).unwrap().unwrap();
     let mut worker = client.queue(QueueConfig::new("orders")).unwrap();
     worker.recv_blocking(crate::PATIENCE).unwrap().unwrap().reject(ATTACK).wait().unwrap();
     let _job = worker.recv_blocking(crate::PATIENCE).unwrap().unwrap();
