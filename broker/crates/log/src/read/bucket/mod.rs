@@ -26,6 +26,33 @@ pub struct ReadFailure {
     pub error: BucketError,
 }
 
+/// The latest failed read or lookup, for the health report and for the controller.
+#[derive(Debug, Default)]
+struct RecentFailure {
+    failure: Option<(ReadFailure, Monotonic)>,
+    /// Tells the controller of a missing or damaged object, with the time of the read. It takes two
+    /// failures of the same kind in a row, and never comes from a bucket that is merely unavailable.
+    alarm: Option<(Alarm, Monotonic)>,
+}
+
+impl RecentFailure {
+    fn record(&mut self, failure: ReadFailure, now: Monotonic) {
+        // A failure that raises no alarm clears the former one.
+        let is_repeated = self
+            .failure
+            .as_ref()
+            .is_some_and(|(before, _)| before.error.kind == failure.error.kind);
+        self.alarm = Alarm::of(&failure.error).filter(|_| is_repeated).map(|alarm| (alarm, now));
+        self.failure = Some((failure, now));
+    }
+
+    fn expire(&mut self, now: Monotonic) {
+        if self.failure.as_ref().is_some_and(|(_, failed_at)| now >= *failed_at + READ_MEMORY) {
+            *self = Self::default();
+        }
+    }
+}
+
 /// The reads and lookups that wait for the bucket, and their results.
 #[derive(Debug, Default)]
 pub struct BucketReads {
@@ -33,9 +60,7 @@ pub struct BucketReads {
     searches: Searches,
     /// The index of the last read, with the time of that read. It keeps the cache of tables and pages.
     index: Option<(Index, Monotonic)>,
-    read_failure: Option<(ReadFailure, Monotonic)>,
-    /// The last object that was missing or damaged soon after another failed read, and the time of that.
-    alarm: Option<(Alarm, Monotonic)>,
+    recent: RecentFailure,
 }
 
 impl BucketReads {
@@ -46,28 +71,18 @@ impl BucketReads {
 
     /// A read that has failed within the last minute, and not before this time.
     pub fn failure_since(&self, time: Monotonic) -> Option<&ReadFailure> {
-        self.read_failure.as_ref().and_then(|(failure, at)| (*at >= time).then_some(failure))
+        self.recent.failure.as_ref().and_then(|(failure, at)| (*at >= time).then_some(failure))
     }
 
     pub fn alarm(&self) -> Option<(Alarm, Monotonic)> {
-        self.read_failure.as_ref().and(self.alarm)
+        self.recent.alarm
     }
 
     pub fn advance(&mut self, common: &mut Common, now: Monotonic, is_closing: bool) {
-        let Self { shelf, searches, index, read_failure, alarm } = self;
-        let mut on_failure = |failure: ReadFailure| {
-            // An *alarm* tells the controller of a missing or damaged object. It takes two failures
-            // of the same kind in a row, and never comes from a bucket that is merely unavailable.
-            // Any other failure clears the alarm.
-            let is_repeated = read_failure
-                .as_ref()
-                .is_some_and(|(before, _)| before.error.kind == failure.error.kind);
-            *alarm = Alarm::of(&failure.error).filter(|_| is_repeated).map(|alarm| (alarm, now));
-            *read_failure = Some((failure, now));
-        };
+        let Self { shelf, searches, index, recent } = self;
 
-        shelf.advance(now, &mut common.events, &mut on_failure);
-        let mut has_ended = searches.advance(now, &mut on_failure);
+        shelf.advance(now, &mut common.events, recent);
+        let mut has_ended = searches.advance(now, recent);
         if is_closing {
             shelf.clear(&mut common.events);
             has_ended |= std::mem::take(searches).is_searching();
@@ -77,7 +92,7 @@ impl BucketReads {
         }
 
         index.take_if(|(_, used_at)| now >= *used_at + READ_MEMORY);
-        read_failure.take_if(|(_, failed_at)| now >= *failed_at + READ_MEMORY);
+        recent.expire(now);
     }
 
     /// The history under the latest root. `None` if the log has no bucket.

@@ -12,7 +12,7 @@ use corelog_history::{Index, Job, Times, entries};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::shelf::FAILURE_LIFETIME;
-use super::{BucketReads, ReadFailure};
+use super::{BucketReads, ReadFailure, RecentFailure};
 use crate::read::ReadContext;
 use crate::read::timestamps::TimestampFilter;
 use crate::state::clock::{corrected_time, first_lsn_at};
@@ -129,7 +129,8 @@ impl BucketReads {
                     self.searches.running.insert(question, job);
                     return Lookup::Busy;
                 };
-                result.ok()
+                let now = cx.io.now.monotonic;
+                result.map_err(|error| self.recent.record(question.failure(error), now)).ok()
             }
         };
 
@@ -148,7 +149,7 @@ impl Searches {
     }
 
     /// Continues the searches, and drops old answers. Returns whether a search has ended.
-    pub fn advance(&mut self, now: Monotonic, on_failure: &mut impl FnMut(ReadFailure)) -> bool {
+    pub(super) fn advance(&mut self, now: Monotonic, recent: &mut RecentFailure) -> bool {
         self.answers.retain(|_, (_, until)| now < *until);
 
         let count_before = self.running.len();
@@ -157,11 +158,7 @@ impl Searches {
                 None => return true,
                 Some(Ok(answer)) => (Some(answer), now + ANSWER_LIFETIME),
                 Some(Err(error)) => {
-                    on_failure(ReadFailure {
-                        partition: question.partition,
-                        offset: question.start,
-                        error,
-                    });
+                    recent.record(question.failure(error), now);
                     (None, now + FAILURE_LIFETIME)
                 }
             };
@@ -173,6 +170,10 @@ impl Searches {
 }
 
 impl Question {
+    fn failure(&self, error: BucketError) -> ReadFailure {
+        ReadFailure { partition: self.partition, offset: self.start, error }
+    }
+
     async fn search(self, index: Index) -> Result<Answer, BucketError> {
         match self.goal {
             Goal::AppendTime { time, from } => self.find_append_time(&index, time, from).await,

@@ -24,7 +24,7 @@ use corelog_protocol::entry::ENTRY_HEADER_BYTES;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
 
-use super::{BucketReads, ReadFailure};
+use super::{BucketReads, ReadFailure, RecentFailure};
 use crate::read::{ColdFetch, ReadContext};
 use crate::step::{ColdSource, LoadId, LogEvent, Read};
 
@@ -299,7 +299,7 @@ impl BucketReads {
 
         let mut job = Job::new(load.run(index));
         if let Some(result) = job.poll() {
-            shelf.on_load_ended(key, now, result);
+            shelf.on_load_ended(key, now, result, &mut self.recent);
             return None;
         }
         shelf.issued += 1;
@@ -329,11 +329,11 @@ impl Shelf {
     }
 
     /// Continues the loads, and drops the chunks that are of no more use or must make way.
-    pub fn advance(
+    pub(super) fn advance(
         &mut self,
         now: Monotonic,
         events: &mut VecDeque<LogEvent>,
-        on_failure: &mut impl FnMut(ReadFailure),
+        recent: &mut RecentFailure,
     ) {
         self.failures.retain(|_, failed_at| now < *failed_at + FAILURE_LIFETIME);
         self.chunks.retain(|_, chunk| {
@@ -344,11 +344,9 @@ impl Shelf {
         let loads = self.loads.iter_mut();
         let ended: Vec<_> =
             loads.filter_map(|(key, load)| Some((*key, load.job.poll()?))).collect();
-        for (key @ (partition, offset), result) in ended {
+        for (key, result) in ended {
             events.extend(self.loads.remove(&key).map(|load| LogEvent::Loaded(load.id)));
-            if let Some(error) = self.on_load_ended(key, now, result) {
-                on_failure(ReadFailure { partition, offset, error });
-            }
+            self.on_load_ended(key, now, result, recent);
         }
 
         // One chunk goes at a time. Its memory wakes the waiting loads, and so leads here again if they need more.
@@ -371,15 +369,16 @@ impl Shelf {
         }
     }
 
-    /// Keeps the result of a load for its readers. Returns its error.
+    /// Keeps the result of a load for its readers.
     fn on_load_ended(
         &mut self,
         key: (PartitionId, Offset),
         now: Monotonic,
         result: Result<Option<Chunk>, BucketError>,
-    ) -> Option<BucketError> {
+        recent: &mut RecentFailure,
+    ) {
         match result {
-            Ok(None) => None,
+            Ok(None) => {}
             Ok(Some(chunk)) => {
                 // A fetch with live records waits for no load. So under pressure a slow consumer would miss each of its
                 // chunks. The lane spares one small chunk at a time.
@@ -388,11 +387,11 @@ impl Shelf {
                     && self.chunks.values().all(|other| other.used_at <= now);
                 let used_at = if is_spared { now + SPARED_TIME } else { now };
                 self.chunks.insert(key, Chunk { used_at, ..chunk });
-                None
             }
             Err(error) => {
                 self.failures.insert(key, now);
-                Some(error)
+                let (partition, offset) = key;
+                recent.record(ReadFailure { partition, offset, error }, now);
             }
         }
     }
