@@ -387,6 +387,7 @@ impl SegmentCursor {
         }
 
         let header = large.header;
+        large.rewrite_header_and_padding(memory);
         if !large.is_intact(memory) {
             let end = match large.is_lost(memory) {
                 true => selection.on_marked_lost(&header),

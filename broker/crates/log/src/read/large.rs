@@ -42,13 +42,17 @@ impl Large {
         self.header.is_lost(&memory.bytes(self.slot)[ENTRY_HEADER_BYTES..body_end])
     }
 
-    /// True if the body matches the header. Also writes the header in front of it, since the stored one may have had a
-    /// wrong bit.
-    pub fn is_intact(&self, memory: &mut dyn Memory) -> bool {
+    /// Writes the verified header and the padding around the body, since the stored ones may have had a wrong bit.
+    pub fn rewrite_header_and_padding(&self, memory: &mut dyn Memory) {
         let stored = &mut memory.bytes_mut(self.slot)[..ENTRY_HEADER_BYTES];
         stored.copy_from_slice(&self.header.encode());
         let body_end = ENTRY_HEADER_BYTES + self.header.body_len as usize;
         memory.bytes_mut(self.slot)[body_end..self.header.entry_bytes()].fill(0);
+    }
+
+    /// True if the body matches the header.
+    pub fn is_intact(&self, memory: &dyn Memory) -> bool {
+        let body_end = ENTRY_HEADER_BYTES + self.header.body_len as usize;
         let body = &memory.bytes(self.slot)[ENTRY_HEADER_BYTES..body_end];
         self.header.check_body(body).is_ok()
     }
