@@ -138,7 +138,7 @@ impl Loads {
     }
 
     /// Runs a load for as long as `measure` takes.
-    pub fn during(&self, load: Load, measure: impl FnOnce()) -> Result<Served> {
+    pub fn during(&self, load: Load, measure: impl FnOnce() -> Result<()>) -> Result<Served> {
         let application = &Application {
             loads: self,
             load,
@@ -152,8 +152,9 @@ impl Loads {
             for client in 0..load.clients() {
                 scope.spawn(move || application.run_client(client));
             }
-            measure();
-            Ok(Served { time: begin.elapsed(), ..application.stop() })
+            let measured = measure();
+            let served = Served { time: begin.elapsed(), ..application.stop() };
+            measured.map(|()| served)
         })
     }
 

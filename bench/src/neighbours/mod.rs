@@ -88,11 +88,11 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let mut judge = Judge { target, bounds: Bounds::default() };
 
     // A slow baseline would hide the harm of the loads. So the disk first settles, and Kafka compiles its code.
-    Victim::open(&judge.target, "warm-up")?.work(length / 2);
+    Victim::open(&judge.target, "warm-up")?.work(length / 2)?;
 
     println!("\n== alone");
     let mut victim = Victim::open(&judge.target, "alone")?;
-    victim.work(length);
+    victim.work(length)?;
     let alone = victim.finish();
     judge.add("alone", &alone, &alone)?;
 
@@ -100,7 +100,10 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
         println!("\n== beside {load}");
         if load == Load::Bulk {
             std::thread::sleep(VICTIM_FORGOTTEN_AFTER);
-            let served = loads.during(load, || std::thread::sleep(length / 2))?;
+            let served = loads.during(load, || {
+                std::thread::sleep(length / 2);
+                Ok(())
+            })?;
             println!("the load without the victim: {served}");
         }
 

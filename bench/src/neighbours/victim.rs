@@ -119,21 +119,22 @@ impl Victim {
         self.activities.push(running);
     }
 
-    pub fn work(&mut self, length: Duration) {
+    /// Runs all activities for this long.
+    pub fn work(&mut self, length: Duration) -> Result<()> {
+        // Pin this thread first, so that the activities' threads inherit its core. On a core that a
+        // load fills they would start late, and that would count as the broker's latency.
+        let pool = self.pool.clone();
+        on_victim_core(pool.as_ref(), || self.work_here(length))
+    }
+
+    fn work_here(&mut self, length: Duration) {
         let begin = Instant::now();
         let count = self.activities.len() as u32;
         std::thread::scope(|scope| {
             for (index, running) in (0..).zip(&mut self.activities) {
                 // The activities begin at different times, so that they do not always wait for each other.
                 let first_due = begin + running.kind.period() * index / count;
-                let pool = self.pool.as_ref();
-                scope.spawn(move || {
-                    if let Err(error) =
-                        on_victim_core(pool, || running.work(first_due, begin + length))
-                    {
-                        running.operation = Err(error);
-                    }
-                });
+                scope.spawn(move || running.work(first_due, begin + length));
             }
         });
     }
