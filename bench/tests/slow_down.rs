@@ -42,25 +42,40 @@ fn compare(folder: &Path, stall: Option<Duration>) -> Value {
     serde_json::from_slice(&std::fs::read(folder.join("compare.json")).unwrap()).unwrap()
 }
 
+/// The planted stalls should raise the p99 by this factor.
+const P99_FACTOR: f64 = 3.0;
+
+fn p99_ratio(report: &Value) -> f64 {
+    report["lines"][1]["ratio"]["middle"].as_f64().unwrap()
+}
+
 #[test]
 fn verdicts_on_equal_brokers_and_on_a_stalling_one_are_counted() {
     let tries: u32 = std::env::var("CORELOG_TRIES").map_or(20, |tries| tries.parse().unwrap());
     let folder = tempfile::tempdir().unwrap();
     let mut counts = BTreeMap::<String, u32>::new();
-    let mut tails = Vec::new();
+
+    // A stall costs more than its length, since the broker must also catch up. So each attempt gives
+    // an estimate of the length that triples the p99. The next attempt uses the median estimate, and
+    // the first one twice the p99.
+    let mut estimated_seconds = Vec::new();
     for _ in 0..tries {
         let own = compare(folder.path(), None);
-        tails.push(own["lines"][1]["a_value"].as_f64().unwrap());
-
-        // One record in 20 meets a stall, so one in 100 waits for four fifths of it. That triples the p99.
-        let p99_seconds = corelog_rig::latency::median(tails.clone()) / 1e9;
-        let stalled =
-            compare(folder.path(), Some(Duration::from_secs_f64(3.0 * p99_seconds / 0.8)));
+        let stall_seconds = if estimated_seconds.is_empty() {
+            2.0 * own["lines"][1]["a_value"].as_f64().unwrap() / 1e9
+        } else {
+            corelog_rig::latency::median(estimated_seconds.clone())
+        };
+        let stalled = compare(folder.path(), Some(Duration::from_secs_f64(stall_seconds)));
+        estimated_seconds.push(stall_seconds * P99_FACTOR / p99_ratio(&stalled));
 
         for (name, report) in [("itself", own), ("stalled", stalled)] {
-            let [p50, p99] =
-                [0, 1].map(|line| report["lines"][line]["ratio"]["middle"].as_f64().unwrap());
-            println!("{name}: p50 {p50:.2}, p99 {p99:.2}, {}", report["verdict"]);
+            let p50 = report["lines"][0]["ratio"]["middle"].as_f64().unwrap();
+            let p99 = p99_ratio(&report);
+            println!(
+                "{name}: p50 {p50:.2}, p99 {p99:.2}, {}. {}",
+                report["verdict"], report["quiet"]
+            );
             *counts
                 .entry(format!("{name}: {}", report["verdict"].as_str().unwrap()))
                 .or_default() += 1;

@@ -4,7 +4,11 @@
 //! has delayed. Neighboring samples are not independent, though. So the interval of confidence comes
 //! from resampling whole *blocks*: the turns of a comparison, or the intervals of a stored run.
 //!
-//! Source: the bootstrap with non-overlapping blocks, E. Carlstein, Annals of Statistics 14 (1986).
+//! One stall of the host can make that interval very wide, whatever the other blocks show. So paired
+//! blocks also give an interval for the median of their ratios, which one stall barely moves.
+//!
+//! Sources: the bootstrap with non-overlapping blocks, E. Carlstein, Annals of Statistics 14 (1986).
+//! The interval of a median from ranks, W. R. Thompson, Annals of Mathematical Statistics 7 (1936).
 
 use corelog_protocol::random::Random;
 use hdrhistogram::Histogram;
@@ -14,6 +18,8 @@ const DRAWS: usize = 2_000;
 /// Share of the draws beyond each end of the interval.
 const TAIL: f64 = 0.025;
 pub const BLOCKS_MIN: usize = 3;
+/// With fewer pairs, not even their whole range contains the median with a probability of 95 %.
+const PAIRS_MIN: usize = 6;
 /// A machine is *disturbed* by steal, other programs or late wake-ups. Then only a doubling counts.
 const DISTURBED_THRESHOLD: f64 = 1.0;
 
@@ -46,6 +52,15 @@ pub struct Ratio {
     pub low: f64,
     pub middle: f64,
     pub high: f64,
+    /// `None` if the blocks are not paired, or too few.
+    pub median_pair: Option<MedianPair>,
+}
+
+/// The interval of 95 % for the median of the ratios of single pairs of blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct MedianPair {
+    pub low: f64,
+    pub high: f64,
 }
 
 /// How B is, compared with A. The verdict on several figures is the greatest of theirs.
@@ -56,6 +71,7 @@ pub struct Ratio {
 #[strum(serialize_all = "snake_case")]
 pub enum Verdict {
     /// No difference is shown, and the measured one is at most twice the threshold.
+    /// The median pair shows no difference either.
     Same,
     Better,
     Unknown,
@@ -138,33 +154,70 @@ impl Ratio {
             low: widened(low.min(middle)),
             middle: middle.exp(),
             high: widened(high.max(middle)),
+            median_pair: MedianPair::new(figure, a, b).filter(|_| pairing == Pairing::Paired),
         })
     }
 
     /// A side is worse if the difference exceeds `threshold`, and its whole interval exceeds half
     /// of that. With 0.05, a ratio of times must be above 1.05, and its low end above 1.025.
+    /// In place of that low end, the median pair's may be above 1.05.
     pub fn verdict(self, figure: Figure, threshold: f64, is_disturbed: bool) -> Verdict {
         let threshold = if is_disturbed { threshold.max(DISTURBED_THRESHOLD) } else { threshold };
         let cost = if figure == Figure::Throughput { self.inverse() } else { self };
-        let is_certain =
-            |ratio: Self| ratio.middle > 1.0 + threshold && ratio.low > 1.0 + threshold / 2.0;
+        let is_certain = |ratio: Self| {
+            let is_confirmed =
+                ratio.low > 1.0 + threshold / 2.0 || ratio.median_pair_exceeds(threshold);
+            ratio.middle > 1.0 + threshold && is_confirmed
+        };
 
         // A single stall can multiply a tail, and leave the interval open. That is never "the same".
         let is_large = self.middle.max(1.0 / self.middle) > 1.0 + 2.0 * threshold;
+        // A stall of the better side can also make the overall figures equal.
+        let may_be_hidden =
+            self.median_pair_exceeds(threshold) || self.inverse().median_pair_exceeds(threshold);
 
         if is_certain(cost) {
             Verdict::Worse
         } else if is_certain(cost.inverse()) {
             Verdict::Better
-        } else if is_disturbed || is_large {
+        } else if is_disturbed || is_large || may_be_hidden {
             Verdict::Unknown
         } else {
             Verdict::Same
         }
     }
 
+    fn median_pair_exceeds(self, threshold: f64) -> bool {
+        self.median_pair.is_some_and(|interval| interval.low > 1.0 + threshold)
+    }
+
     fn inverse(self) -> Self {
-        Self { low: 1.0 / self.high, middle: 1.0 / self.middle, high: 1.0 / self.low }
+        let median_pair = self.median_pair.map(MedianPair::inverse);
+        Self { low: 1.0 / self.high, middle: 1.0 / self.middle, high: 1.0 / self.low, median_pair }
+    }
+}
+
+impl MedianPair {
+    fn new(figure: Figure, a: &[Block], b: &[Block]) -> Option<Self> {
+        let of_one = |block| figure.of(std::iter::once(block));
+        let mut ratios: Vec<f64> = a.iter().zip(b).map(|(a, b)| of_one(b) / of_one(a)).collect();
+
+        // A block without samples gives no ratio.
+        ratios.retain(|ratio| ratio.is_normal());
+        if ratios.len() < PAIRS_MIN {
+            return None;
+        }
+        ratios.sort_by(f64::total_cmp);
+
+        // The number of ratios below the true median is binomial, with the mean n / 2 and the
+        // deviation √n / 2. The 1 is the continuity correction of the normal approximation.
+        let count = ratios.len() as f64;
+        let cut = ((count - 1.0 - 1.96 * count.sqrt()) / 2.0) as usize;
+        Some(Self { low: *ratios.get(cut)?, high: *ratios.iter().nth_back(cut)? })
+    }
+
+    fn inverse(self) -> Self {
+        Self { low: 1.0 / self.high, high: 1.0 / self.low }
     }
 }
 
@@ -248,6 +301,32 @@ mod tests {
     }
 
     #[test]
+    fn stall_of_the_host_on_side_a_does_not_hide_that_b_is_worse_in_every_turn() {
+        let mut random = Random::new(1);
+        let p99 = P99.of(turns(&mut random, |_, _| {}).iter()) as u64;
+
+        // A turn has 750 records, so 225 of a side lie beyond its p99. B's p99 is tripled.
+        let b = turns(&mut random, |_, times| times[..30].fill(3 * p99));
+        let mut stalled_once = |records: usize, nanos: u64| {
+            turns(&mut random, |number, times| {
+                if number == 0 {
+                    times[..records].fill(nanos);
+                }
+            })
+        };
+
+        // This stall stays beyond A's p99, except in the draws that have its turn twice.
+        let a = stalled_once(150, 100 * p99);
+        assert!(Ratio::new(P99, &a, &b, Pairing::Paired).unwrap().low < 1.0);
+        assert_eq!(verdict(P99, &a, &b), Verdict::Worse);
+
+        // This stall gives A the p99 of B.
+        let a = stalled_once(750, 3 * p99);
+        assert_eq!(verdict(P99, &a, &b), Verdict::Unknown);
+        assert_eq!(verdict(P99, &b, &a), Verdict::Unknown);
+    }
+
+    #[test]
     fn exchanged_sides_get_the_opposite_verdict() {
         let mut random = Random::new(1);
         let fast = turns(&mut random, |_, _| {});
@@ -259,8 +338,8 @@ mod tests {
 
     #[test]
     fn disturbed_machine_hides_a_small_difference_and_no_large_one() {
-        let small = Ratio { low: 1.2, middle: 1.3, high: 1.4 };
-        let large = Ratio { low: 11.0, middle: 16.0, high: 24.0 };
+        let small = Ratio { low: 1.2, middle: 1.3, high: 1.4, median_pair: None };
+        let large = Ratio { low: 11.0, middle: 16.0, high: 24.0, median_pair: None };
         assert_eq!(small.verdict(MEDIAN, 0.05, true), Verdict::Unknown);
         assert_eq!(large.verdict(MEDIAN, 0.05, true), Verdict::Worse);
         assert_eq!(large.verdict(Figure::Throughput, 0.05, true), Verdict::Better);

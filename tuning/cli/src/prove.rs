@@ -197,7 +197,15 @@ fn report(arguments: &Arguments, comparison: &Comparison, deciding: &Line) {
         }
         Better::A | Better::B => {
             let name = if better == Better::A { &a } else { &b };
-            format!("{name} is better: {figure} {change} ({interval} with 95 % confidence).")
+            let is_wide = (deciding.ratio.low..=deciding.ratio.high).contains(&1.0);
+            let reason = if is_wide {
+                " Stalls have widened that interval, but most pairs of turns confirm the result."
+            } else {
+                ""
+            };
+            format!(
+                "{name} is better: {figure} {change} ({interval} with 95 % confidence).{reason}"
+            )
         }
     };
     let Comparison { quiet, io_backends, lines, .. } = comparison;

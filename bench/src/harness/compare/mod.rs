@@ -208,15 +208,18 @@ impl Report {
     }
 
     fn table(&self) -> Table {
-        let mut table = Table::new("| A | B | B to A | 95 % interval | verdict on B");
+        let mut table = Table::new("| A | B | B to A | 95 % interval | median pair | verdict on B");
         for Line { figure, a, b, ratio, verdict, .. } in &self.lines {
             let interval = format!("{:.2} to {:.2}", ratio.low, ratio.high);
+            let median_pair =
+                ratio.median_pair.map(|pair| format!("{:.2} to {:.2}", pair.low, pair.high));
             table.row([
                 (*figure).into(),
                 a.clone(),
                 b.clone(),
                 format!("{:.2}", ratio.middle),
                 interval,
+                median_pair.unwrap_or_else(|| "-".into()),
                 verdict.to_string(),
             ]);
         }
