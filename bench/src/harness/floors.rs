@@ -61,15 +61,24 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<F
         "--floor-seconds is {seconds}: choose a value from 0.001 to 3600"
     );
 
+    // This driver only checks the addresses and the client settings, before the slow measurements.
+    session.driver(scenario)?;
+
+    // The broker is idle meanwhile. Ctrl-C takes effect between the long measurements.
     let folder = session.folder();
     let options = options(session, seconds);
-    // The broker is idle meanwhile.
     let device = floor::disk::run(folder, &options)?;
+    session.check_interrupt()?;
+
     let shape = shape(scenario);
     let mode = mode(scenario);
     let loaded = floor::run_loop(folder, mode, &shape, &options)?;
+    session.check_interrupt()?;
+
     let full = Shape { connections: 4, pace: Pace::InFlight(64), name: "full", ..shape.clone() };
     let full = floor::run_loop(folder, mode, &full, &options)?;
+    session.check_interrupt()?;
+
     let best = device.bandwidth.iter().map(|(_, rate)| *rate).fold(0.0, f64::max);
     let window = Duration::from_secs_f64(seconds / 4.0);
     Ok(Floor {

@@ -4,10 +4,13 @@ use std::fmt;
 use std::process::ExitCode;
 use std::str::FromStr;
 
+use anyhow::ensure;
 use clap::Args;
 use corelog_rig::latency::{Latencies, show};
 use corelog_rig::report::thousands;
+use corelog_rig::results::Totals;
 use corelog_rig::run::Machine;
+use corelog_rig::scenario::Scenario;
 use serde::{Deserialize, Serialize};
 
 use super::outcome::Outcome;
@@ -40,11 +43,21 @@ impl From<Status> for ExitCode {
     }
 }
 
-/// A bound of response times, such as `p99 < 2ms`.
+/// A bound of latencies, such as `p99 < 2ms` or `reader p99 < 50ms`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Objective {
+    pub kind: LatencyKind,
     pub quantile: f64,
     pub nanos: u64,
+}
+
+/// Both latencies begin when their record is due.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum LatencyKind {
+    /// Until the producer has the answer.
+    Response,
+    /// Until the consumer that verifies has the record.
+    EndToEnd,
 }
 
 impl FromStr for Objective {
@@ -52,7 +65,11 @@ impl FromStr for Objective {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parse = || {
-            let (percent, bound) = text.trim().strip_prefix('p')?.split_once('<')?;
+            let (kind, rest) = match text.trim().strip_prefix("reader") {
+                Some(rest) => (LatencyKind::EndToEnd, rest),
+                None => (LatencyKind::Response, text),
+            };
+            let (percent, bound) = rest.trim().strip_prefix('p')?.split_once('<')?;
             let (number, unit) = bound.split_at(bound.find(char::is_alphabetic)?);
             let unit = match unit {
                 "us" | "µs" => 1e3,
@@ -63,21 +80,27 @@ impl FromStr for Objective {
             let percent: f64 = percent.trim().parse().ok()?;
             let number: f64 = number.trim().parse().ok()?;
             let is_valid = percent > 0.0 && percent < 100.0 && number > 0.0;
-            is_valid.then_some(Self { quantile: percent / 100.0, nanos: (number * unit) as u64 })
+            let nanos = (number * unit) as u64;
+            is_valid.then_some(Self { kind, quantile: percent / 100.0, nanos })
         };
-        parse().ok_or_else(|| format!("`{text}` is no objective: write it as \"p99 < 2ms\""))
+        parse().ok_or_else(|| {
+            format!("`{text}` is no objective: write it as \"p99 < 2ms\" or \"reader p99 < 50ms\"")
+        })
     }
 }
 
 impl fmt::Display for Objective {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.kind == LatencyKind::EndToEnd {
+            write!(f, "reader ")?;
+        }
         write!(f, "p{} < {}", (self.quantile * 1e6).round() / 1e4, show(self.nanos))
     }
 }
 
 #[derive(Args, Default)]
 pub struct Gate {
-    /// Bound of response times, such as "p99 < 5ms". May be repeated
+    /// Bound of latencies: "p99 < 5ms" until the acknowledgment, or "reader p99 < 50ms" until a consumer has the record. May be repeated
     #[arg(long = "objective", value_name = "BOUND")]
     objectives: Vec<Objective>,
 }
@@ -106,18 +129,14 @@ impl Gate {
     }
 
     /// Refuses objectives that this kind of load cannot judge.
-    pub fn admit(&self, is_open_loop: bool) -> anyhow::Result<()> {
-        anyhow::ensure!(
-            is_open_loop || self.objectives.is_empty(),
-            "--objective needs a rate: a closed loop has no response times"
-        );
-        Ok(())
+    pub fn admit(&self, scenario: &Scenario) -> anyhow::Result<()> {
+        self.objectives.iter().try_for_each(|objective| objective.admit(scenario))
     }
 
     /// The checks besides the verification, which every run has.
-    pub fn judge(&self, outcome: &Outcome, response: &Latencies) -> Vec<Check> {
+    pub fn judge(&self, outcome: &Outcome, totals: &Totals) -> Vec<Check> {
         let mut checks: Vec<_> =
-            self.objectives.iter().map(|objective| objective.judge(outcome, response)).collect();
+            self.objectives.iter().map(|objective| objective.judge(outcome, totals)).collect();
 
         // A scenario with faults may have refused or unanswered records, unless it has an objective.
         let failed = outcome.verdict.refused + outcome.verdict.open;
@@ -131,6 +150,33 @@ impl Gate {
 }
 
 impl Objective {
+    /// Refuses a load that cannot judge this objective.
+    pub fn admit(self, scenario: &Scenario) -> anyhow::Result<()> {
+        ensure!(
+            scenario.schedule.is_open(),
+            "--objective needs a rate: a closed loop has no response times"
+        );
+
+        // A slow consumer stops its work when the sending ends. So no record seems later than the
+        // run is long, and a short run would pass a consumer that can never keep up.
+        let has_slow_consumer = self.kind == LatencyKind::EndToEnd && scenario.readers.work_us > 0;
+        let nanos_min = self.nanos.saturating_mul(10);
+        ensure!(
+            !has_slow_consumer || scenario.seconds * 1e9 >= nanos_min as f64,
+            "with a slow consumer, {self} needs a --duration of at least {}",
+            show(nanos_min)
+        );
+        Ok(())
+    }
+
+    /// The samples that the objective bounds.
+    pub fn latencies(self, totals: &Totals) -> &Latencies {
+        match self.kind {
+            LatencyKind::Response => &totals.response,
+            LatencyKind::EndToEnd => &totals.end_to_end,
+        }
+    }
+
     /// With fewer samples, none lies beyond the quantile.
     pub fn samples_min(self) -> u64 {
         (1.0 / (1.0 - self.quantile)).round() as u64
@@ -143,10 +189,15 @@ impl Objective {
         reached_ns < 2 * self.nanos + stall_ns
     }
 
-    fn judge(self, outcome: &Outcome, response: &Latencies) -> Check {
-        let reached = response.at(self.quantile);
+    fn judge(self, outcome: &Outcome, totals: &Totals) -> Check {
+        let latencies = self.latencies(totals);
+        let reached = latencies.at(self.quantile);
+        let measured = match self.kind {
+            LatencyKind::Response => format!("a response time of {}", show(reached)),
+            LatencyKind::EndToEnd => format!("{} from producer to reader", show(reached)),
+        };
         let missed = match outcome.figures.unsent {
-            0 => format!("{self} is missed with a response time of {}", show(reached)),
+            0 => format!("{self} is missed with {measured}"),
             unsent => format!("{self} is missed with {} unsent records", thousands(unsent as f64)),
         };
 
@@ -156,14 +207,14 @@ impl Objective {
 
         if reached < self.nanos && outcome.figures.unsent == 0 {
             let needed = self.samples_min();
-            if response.count() < needed {
+            if latencies.count() < needed {
                 let finding = format!(
                     "{self} needs at least {} records after the warm-up",
                     thousands(needed as f64)
                 );
                 return Check::new(Status::Unknown, &finding);
             }
-            let finding = format!("{self} is met with a response time of {}", show(reached));
+            let finding = format!("{self} is met with {measured}");
             if outcome.is_interrupted {
                 return Check::new(
                     Status::Unknown,
@@ -195,7 +246,12 @@ mod tests {
 
     #[test]
     fn objective_is_parsed_and_shown() {
-        assert_eq!("p99 < 2ms".parse(), Ok(Objective { quantile: 0.99, nanos: 2_000_000 }));
+        let expected = Objective { kind: LatencyKind::Response, quantile: 0.99, nanos: 2_000_000 };
+        assert_eq!("p99 < 2ms".parse(), Ok(expected));
+        assert_eq!(
+            "reader p99 < 2ms".parse(),
+            Ok(Objective { kind: LatencyKind::EndToEnd, ..expected })
+        );
         assert_eq!("p99.9<250 µs".parse::<Objective>().unwrap().to_string(), "p99.9 < 250 µs");
         for wrong in ["p99", "99 < 2ms", "p99 < 2", "p100 < 1s", "p50 < 3 hours"] {
             assert!(wrong.parse::<Objective>().unwrap_err().contains("p99 < 2ms"), "{wrong}");
@@ -210,10 +266,10 @@ mod tests {
         outcome.conditions = Machine::default();
         change(&mut outcome);
 
-        let mut response = Latencies::default();
-        (0..count).for_each(|_| response.record_nanos(millis * 1_000_000));
+        let mut totals = Totals::default();
+        (0..count).for_each(|_| totals.response.record_nanos(millis * 1_000_000));
         let gate = Gate { objectives: vec!["p99 < 5ms".parse().unwrap()] };
-        outcome.checks = gate.judge(&outcome, &response);
+        outcome.checks = gate.judge(&outcome, &totals);
         outcome.status()
     }
 
@@ -241,7 +297,8 @@ mod tests {
     #[test]
     fn stall_of_the_machine_excuses_a_tail_but_no_median() {
         let machine = Machine { jitter_max_ns: 1_000, ..Machine::default() };
-        assert!(Objective { quantile: 0.99, nanos: 10 }.is_within_disturbance(500, &machine));
-        assert!(!Objective { quantile: 0.5, nanos: 10 }.is_within_disturbance(500, &machine));
+        let at = |quantile| Objective { kind: LatencyKind::Response, quantile, nanos: 10 };
+        assert!(at(0.99).is_within_disturbance(500, &machine));
+        assert!(!at(0.5).is_within_disturbance(500, &machine));
     }
 }

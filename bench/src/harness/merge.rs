@@ -93,7 +93,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         parts.iter().position(has_not_passed).filter(|_| !arguments.gate.has_objectives());
 
     let mut sum = parts.remove(0);
-    arguments.gate.admit(sum.outcome.is_open_loop)?;
+    arguments.gate.admit(&sum.outcome.scenario)?;
     for part in parts {
         sum.samples.add(part.samples);
         sum.outcome.add(part.outcome, &sum.samples);
@@ -103,7 +103,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
          over time assume that the clocks agree. The description of the machine is that of the first bench.",
         folders.len()
     ));
-    sum.outcome.checks = arguments.gate.judge(&sum.outcome, &sum.samples.totals.response);
+    sum.outcome.checks = arguments.gate.judge(&sum.outcome, &sum.samples.totals);
     if let Some(at) = failed_part {
         let finding = format!(
             "{} has not passed by itself: give `merge` an --objective",

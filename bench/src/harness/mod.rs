@@ -155,7 +155,7 @@ fn run_scenario(arguments: RunArguments) -> Result<Status> {
         scenario.faults = vec![Fault { what: FaultKind::Freeze, at_seconds, for_seconds: 1.0 }];
     }
     scenario.check().context("the scenario of these options")?;
-    arguments.gate.admit(scenario.schedule.is_open())?;
+    arguments.gate.admit(&scenario)?;
 
     if arguments.print_scenario {
         ensure!(
@@ -220,7 +220,7 @@ fn run_once(
     }
 
     let outcome = Outcome::new(&session, &scenario, &measured, floor)?;
-    let checks = gate.judge(&outcome, &measured.samples.totals.response);
+    let checks = gate.judge(&outcome, &measured.samples.totals);
     let outcome = Outcome { checks, notes, membership: together.membership(), ..outcome };
     let stored = Stored { outcome, samples: measured.samples };
     stored.publish(out)?;

@@ -32,7 +32,7 @@ const LATE_SHARE_MAX: f64 = 0.03;
 pub struct Arguments {
     /// As for `run`. Its schedule and its faults are not used
     scenario: Option<String>,
-    /// Bound of response times, such as "p99 < 2ms"
+    /// Bound of latencies: "p99 < 2ms" until the acknowledgment, or "reader p99 < 50ms" until a consumer has the record
     #[arg(long, value_name = "BOUND")]
     objective: Objective,
     /// Lowest rate, per second
@@ -63,7 +63,7 @@ pub struct Trial {
     pub acknowledged: f64,
     pub p50: u64,
     pub p99: u64,
-    /// Response time at the objective's quantile, in ns.
+    /// Latency at the objective's quantile, in ns.
     pub reached: u64,
     pub meets: bool,
     /// The broker did not keep up, whatever the latencies.
@@ -95,6 +95,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     ensure!(arguments.within_percent >= 0.1, "--within-percent must be at least 0.1");
     let name = arguments.scenario.as_deref();
     let scenario = &arguments.load.trial(name, arguments.from, TRIAL_SECONDS_DEFAULT)?;
+    arguments.objective.admit(scenario)?;
     let default_out = || results_folder(&format!("sweep-{}", stem(name.unwrap_or("run"))));
     let out = arguments.out.clone().unwrap_or_else(default_out);
 
@@ -210,7 +211,7 @@ fn bisect(
 
 fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Objective) -> Trial {
     let totals = &measured.samples.totals;
-    let reached = totals.response.at(objective.quantile);
+    let reached = objective.latencies(totals).at(objective.quantile);
 
     // A distant broker answers the last record late too, although it has no backlog.
     let seconds = scenario.seconds - scenario.warm_up_seconds;
@@ -331,6 +332,7 @@ mod tests {
     use corelog_rig::scenario::Bounds;
 
     use super::*;
+    use crate::harness::gate::LatencyKind;
 
     #[test]
     fn machine_is_blamed_for_a_disturbed_limit_or_a_floor_above_the_objective() {
@@ -342,7 +344,8 @@ mod tests {
             ..Trial::default()
         };
         let blame = |trials: &[Trial], bare| {
-            blame(trials, Objective { quantile: 0.99, nanos: 100 }, &[(0.99, bare), (1.0, 900)])
+            let objective = Objective { kind: LatencyKind::Response, quantile: 0.99, nanos: 100 };
+            blame(trials, objective, &[(0.99, bare), (1.0, 900)])
         };
         assert!(blame(&[trial(true, 0.0), trial(false, 9.0)], 50).unwrap().contains("steal 9.0 %"));
         assert_eq!(blame(&[trial(true, 9.0), trial(false, 0.0), trial(false, 9.0)], 50), None);

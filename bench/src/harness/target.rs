@@ -15,7 +15,7 @@ use corelog_rig::brokers::network::Network;
 use corelog_rig::brokers::{Brokers, Program, all_cores, io};
 use corelog_rig::drivers::Driver;
 use corelog_rig::drivers::corelog::Corelog;
-use corelog_rig::interrupt::Interrupt;
+use corelog_rig::interrupt::{Interrupt, Interrupted};
 use corelog_rig::load::neighbour::{self, Site};
 use corelog_rig::run::{Attempt, Measured, Processes, Progress};
 use corelog_rig::scenario::{FaultKind, Scenario};
@@ -377,6 +377,11 @@ impl Session {
     pub fn has_pool(&self, name: &str) -> bool {
         let mut pools = self.brokers.iter().flat_map(|brokers| &brokers.config(0).pools);
         pools.any(|pool| pool.name == name)
+    }
+
+    /// Fails after Ctrl-C.
+    pub fn check_interrupt(&self) -> Result<(), Interrupted> {
+        self.interrupt.check()
     }
 
     pub fn folder(&self) -> &Path {

@@ -185,6 +185,12 @@ fn objective_decides_the_exit_code() {
         exits(code, measuring(&["run", "--objective", objective], folder.path()).arg(&scenario));
     }
     exits(2, &mut bench(&words("run --in-flight 5 --objective p99<1s")));
+
+    // The consumer pauses until the sending ends, so most records reach it late.
+    let mut slow_consumer = measuring(&words("run --consumer-work 1s"), folder.path());
+    exits(1, slow_consumer.args(["--objective", "reader p50 < 40ms"]).arg(&scenario));
+    let finding = result(folder.path())["checks"][0]["sentence"].to_string();
+    assert!(finding.contains("from producer to reader"), "{finding}");
 }
 
 #[test]
@@ -198,6 +204,8 @@ fn threads_send_a_compressed_payload_to_slow_consumers_and_all_of_it_is_verified
     succeeds(&mut measuring(&words(&format!("{line} {}", payload.display())), folder.path()));
 
     let result = result(folder.path());
+    let title = result["scenario"]["title"].as_str().unwrap();
+    assert!(title.starts_with("Records of 1,000 bytes from a file with zstd,"), "{title}");
     assert_eq!(result["verdict"]["read"], 200);
     assert_eq!(result["fan_out"][0]["bytes"], 200_000);
     let rate = |name: &str| result["shards"][0][name].as_f64().unwrap();
@@ -220,6 +228,9 @@ fn load_that_cannot_run_as_described_is_refused_by_name() {
     refuses("sweep --objective p99<1s --within-percent=-1", "--within-percent");
     refuses("sweep --objective p99<1s --from 100 --to 50", "--to");
     refuses("run --in-flight 4000000000", "`schedule.in_flight`");
+    refuses("run --consumer-work 1s --duration 5s --objective readerp99<10s", "--duration");
+    refuses("sweep --consumer-work 2ms --objective readerp99<5s", "--duration");
+    refuses("compare a/result.json b/result.json", "name their folders");
     refuses("compare own own --scenario spike", "does not measure the spike");
 
     let steady = "title = 't'\nseconds = 12\nschedule = { kind = 'constant', per_second = 10 }\n";

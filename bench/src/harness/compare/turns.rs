@@ -144,6 +144,10 @@ impl Side {
         let is_scenario = [".toml", ".yaml", ".yml"].iter().any(|end| given.ends_with(end))
             || shipped::text(given).is_some();
         if !is_scenario && given != "own" {
+            ensure!(
+                ![".json", ".html"].iter().any(|end| given.ends_with(end)),
+                "{given} is not a broker's program: to compare stored results, name their folders"
+            );
             target.binary = Some(given.into());
         }
 

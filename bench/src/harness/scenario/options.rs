@@ -228,5 +228,13 @@ fn title(scenario: &Scenario, pace: &str) -> String {
         count => format!("{} partitions", thousands(count as f64)),
     };
     let bytes = thousands(scenario.records.bytes as f64);
-    format!("Records of {bytes} bytes, {pace}, to {partitions}")
+    let source = match scenario.records.payload {
+        Some(Payload::File { .. }) => " from a file",
+        Some(Payload::Mixed { .. }) | None => "",
+    };
+    let codec = match scenario.records.compression {
+        Compression::None => String::new(),
+        codec => format!(" with {codec}"),
+    };
+    format!("Records of {bytes} bytes{source}{codec}, {pace}, to {partitions}")
 }
