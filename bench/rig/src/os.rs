@@ -63,6 +63,18 @@ pub fn run_only_when_idle() -> io::Result<()> {
     check(unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &parameters) })
 }
 
+/// Gives each of this process's threads an arena of glibc's allocator. Call it before they start.
+///
+/// By default, threads share eight arenas for each core. A thread of [`run_only_when_idle`] can lose
+/// its core while it holds the lock of one. An ordinary thread then waits for seconds in `malloc`.
+pub fn separate_malloc_arenas() {
+    // SAFETY: the call only sets a limit of the allocator, under the allocator's lock.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1_024);
+    }
+}
+
 /// Raises the limit of open descriptors to `wanted`.
 ///
 /// # Errors

@@ -70,6 +70,7 @@ const OPEN_FILES_MIN: u64 = 1_000;
 
 /// Returns whether every bound is met.
 pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
+    os::separate_malloc_arenas();
     println!("{}", conditions::machine());
     let watch = Watch::start();
     let length = Duration::from_secs(arguments.seconds.into());
