@@ -119,10 +119,11 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
             (trial, measured) = measure()?;
         }
         eprintln!(
-            "{:>12}/s  p50 {:>9}  p99 {:>9}  {}",
+            "{:>12}/s  response p50 {:>9}  p99 {:>9}  judged latency {:>9}  {}",
             thousands(rate),
             show(trial.p50),
             show(trial.p99),
+            show(trial.reached),
             trial.result()
         );
         let meets = trial.meets;
@@ -168,8 +169,9 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     if has_too_few {
         conclusion += &format!("\nUNKNOWN: a trial needs {needed} records: raise --duration.");
     }
-    let mut table =
-        Table::new("offered/s | acknowledged/s | p50 | p99 | objective's | result | machine");
+    let mut table = Table::new(
+        "offered/s | acknowledged/s | response p50 | p99 | judged latency | result | machine",
+    );
     trials.iter().for_each(|trial| table.row(row(trial, arguments.objective)));
     let page = render(&scenario.title, &conclusion, &report, &table);
     folder::write_report(&out, "sweep.json", &report, &page)?;
@@ -297,7 +299,10 @@ fn conclusion(arguments: &Arguments, found: Option<f64>) -> String {
             thousands(rate)
         ),
         Some(rate) => format!("{objective} is met up to {} per second.", thousands(rate)),
-        None => format!("{objective} is not met at {} per second.", thousands(arguments.from)),
+        None => format!(
+            "{objective} is not met at {} per second, the lowest rate of the sweep: lower --from.",
+            thousands(arguments.from)
+        ),
     }
 }
 

@@ -191,6 +191,12 @@ fn objective_decides_the_exit_code() {
     exits(1, slow_consumer.args(["--objective", "reader p50 < 40ms"]).arg(&scenario));
     let finding = result(folder.path())["checks"][0]["sentence"].to_string();
     assert!(finding.contains("from producer to reader"), "{finding}");
+
+    let mut compare = bench(&["compare", "--out"]);
+    compare.arg(folder.path().join("compared")).args([folder.path(); 2]);
+    let compared = compare.output().unwrap();
+    let text = String::from_utf8_lossy(&compared.stdout);
+    assert!(text.contains("The run of B FAILED: reader p50"), "{compared:?}");
 }
 
 #[test]

@@ -208,7 +208,8 @@ impl Report {
     }
 
     fn table(&self) -> Table {
-        let mut table = Table::new("| A | B | B to A | 95 % interval | median pair | verdict on B");
+        let mut table =
+            Table::new("| A | B | B to A | 95 %, overall | 95 %, median pair | verdict on B");
         for Line { figure, a, b, ratio, verdict, .. } in &self.lines {
             let interval = format!("{:.2} to {:.2}", ratio.low, ratio.high);
             let median_pair =

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{Arguments, Noise, Sides, quiet};
 use crate::harness::folder::Stored;
-use crate::harness::gate::Gate;
+use crate::harness::gate::{Gate, Status};
 use crate::harness::merge::Together;
 use crate::harness::outcome::Outcome;
 use crate::harness::target::{Origin, Target};
@@ -59,6 +59,11 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
         a.scenario.schedule == b.scenario.schedule && blocks[0].len() == blocks[1].len();
     let disturbed_count = outcomes.iter().filter(|outcome| outcome.is_disturbed).count();
     let mut notes = differences(a, b);
+    for (letter, outcome) in ['A', 'B'].into_iter().zip(&outcomes) {
+        // A run may have missed an objective on a figure that is not compared, such as a reader's.
+        let failed = outcome.checks.iter().filter(|check| check.status == Status::Failed);
+        notes.extend(failed.map(|check| format!("The run of {letter} {}", check.sentence)));
+    }
     notes.extend(outcomes.iter().find_map(|outcome| outcome.conditions.bench_limit()));
 
     Ok(Sides {
