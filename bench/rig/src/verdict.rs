@@ -18,7 +18,7 @@ const DRAWS: usize = 2_000;
 /// Share of the draws beyond each end of the interval.
 const TAIL: f64 = 0.025;
 pub const BLOCKS_MIN: usize = 3;
-/// With fewer pairs, not even their whole range contains the median with a probability of 95 %.
+/// Fewest pairs that give an interval of 95 % for their median. The whole range of five gives 94 %.
 const PAIRS_MIN: usize = 6;
 /// A machine is *disturbed* by steal, other programs or late wake-ups. Then only a doubling counts.
 const DISTURBED_THRESHOLD: f64 = 1.0;

@@ -54,9 +54,9 @@ pub struct Objective {
 /// Both latencies begin when their record is due.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum LatencyKind {
-    /// Until the producer has the answer.
+    /// Time until the producer has the answer.
     Response,
-    /// Until the consumer that verifies has the record.
+    /// Time until the verifying consumer has the record.
     EndToEnd,
 }
 

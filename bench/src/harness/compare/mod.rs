@@ -210,16 +210,15 @@ impl Report {
     fn table(&self) -> Table {
         let mut table =
             Table::new("| A | B | B to A | 95 %, overall | 95 %, median pair | verdict on B");
+        let interval = |low: f64, high: f64| format!("{low:.2} to {high:.2}");
         for Line { figure, a, b, ratio, verdict, .. } in &self.lines {
-            let interval = format!("{:.2} to {:.2}", ratio.low, ratio.high);
-            let median_pair =
-                ratio.median_pair.map(|pair| format!("{:.2} to {:.2}", pair.low, pair.high));
+            let median_pair = ratio.median_pair.map(|pair| interval(pair.low, pair.high));
             table.row([
                 (*figure).into(),
                 a.clone(),
                 b.clone(),
                 format!("{:.2}", ratio.middle),
-                interval,
+                interval(ratio.low, ratio.high),
                 median_pair.unwrap_or_else(|| "-".into()),
                 verdict.to_string(),
             ]);
