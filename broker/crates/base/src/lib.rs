@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod account;
+pub mod bit_flip;
 pub mod codec;
 mod invariant;
 pub mod io;

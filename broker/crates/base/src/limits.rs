@@ -40,8 +40,11 @@ pub const SEGMENT_BYTES_MIN: usize = 64 << 10;
 pub const SEGMENT_BYTES_DEFAULT: usize = 256 << 20;
 pub const SEGMENT_BYTES_MAX: usize = 1 << 30;
 
-/// Read rate of a shard's scrubber, bytes per second.
-pub const SCRUB_BYTES_DEFAULT: u64 = 8 << 20;
+/// Highest read rate of the scrub on one disk, in bytes per second. That is an eighth of a basic cloud volume's
+/// bandwidth, and covers 10 TB in a week.
+pub const SCRUB_BYTES_DEFAULT: u64 = 16 << 20;
+/// Time over which the scrub spreads one pass.
+pub const SCRUB_INTERVAL_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
 
 /// Interval at which retention, compaction and the cleaner look for work. Only tests change it.
 pub const RETENTION_EVERY_MS: u64 = 1_000;

@@ -54,6 +54,9 @@ pub enum Bug {
     /// Rule of `check/disks.rs` and `sweep/flips.rs` (I10): damaged bytes are neither written nor
     /// served.
     BodyChecksumNotChecked,
+    /// Recovery takes any block for a commit if the expected entry seems to begin there.
+    /// Rule of `check/forgeries.rs` (I34): the contents of a record never become an entry.
+    ValueTakenForCommit,
     /// The padding of a commit keeps the previous contents of the buffer.
     /// Rule of `check/disks.rs`: old contents of memory never reach a disk.
     PaddingNotZeroed,
@@ -375,6 +378,7 @@ impl Bug {
         Bug::FollowerServesStaleEpoch,
         Bug::EmptyDiskVotes,
         Bug::LeadershipNotConfirmed,
+        Bug::ValueTakenForCommit,
     ];
 }
 

@@ -22,6 +22,7 @@ use corelog_controller::balance::BalanceConfig;
 use corelog_keys::Keyring;
 use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::{ClusterId, ShardId};
+use corelog_protocol::secret::Secret;
 use corelog_shard::{Shard, ShardConfig, Volume};
 use corelog_tuning::Sizing;
 use socket2::Socket;
@@ -556,6 +557,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         connections_per_address_max: config.network.connections_per_address_max,
         broker: config.cluster.broker_id(),
         life: process,
+        secret: Secret::new(corelog_keys::random_bytes()),
         age: identity.age,
         cluster_brokers: addresses.brokers.clone(),
         join: config.cluster.join,

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use corelog_base::bit_flip;
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
-use corelog_protocol::entry::{ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 
-use crate::{Bucket, LaneFolder, ObjectId, ObjectKind, ObjectRef, entries, names};
+use crate::{Bucket, LaneFolder, ObjectId, ObjectKind, ObjectRef, names};
 
 const READS_MAX: usize = 3;
 
@@ -86,19 +87,26 @@ pub(crate) async fn read_remains(
     Ok(best)
 }
 
-/// The intact batches in the bytes of a pack. Behind a damaged header, it searches for the next one.
+/// The intact batches in these bytes of a pack, which must begin with an entry.
+///
+/// Only an entry's header says where the next entry begins, so the batches end at a header with more than one wrong
+/// bit. Searching on would find the entries that a client has hidden in its values, for any partition (I34). The
+/// extents of a catalog are the only other way into a pack.
 pub fn intact_entries(pack: &[u8]) -> impl Iterator<Item = IntactEntry<'_>> {
+    let decode = |bytes: &[u8]| EntryHeader::decode(bytes).ok();
     let mut next = 0;
     std::iter::from_fn(move || {
         loop {
             let position = next as u32;
             let rest = pack.get(next..)?;
-            if EntryHeader::decode(rest).is_err() {
-                next += ENTRY_ALIGNMENT;
+            let stored: [u8; ENTRY_HEADER_BYTES] = *rest.first_chunk()?;
+            let Some(header) = decode(&stored) else {
+                // A reader could not verify this entry, but its corrected header leads to the next one.
+                next += bit_flip::correct(stored, decode)?.entry_bytes();
                 continue;
-            }
+            };
 
-            let (header, bytes) = entries(rest).next()?;
+            let bytes = rest.get(..header.entry_bytes())?;
             next += bytes.len();
             let entry = IntactEntry { header, bytes, position };
             let is_intact = header.check_body(entry.body()).is_ok() || header.is_lost(entry.body());

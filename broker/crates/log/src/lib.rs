@@ -16,6 +16,7 @@
 //! Invariants:
 //! - A flush covers only those writes whose completion was reported before the flush was ordered.
 //! - Durable blocks of a segment are never overwritten, except by `repair`, which restores damaged entries.
+//! - The contents of a record are never taken for an entry or a commit, whatever is damaged around them.
 //! - A start never continues an old segment. It begins a new one.
 //!
 //! [`Log`] only connects its parts. A folder imports only from the folders below it, and its
@@ -63,6 +64,7 @@ use clean::Cleaner;
 pub use clean::erase::ErasureState;
 use compact::Compactor;
 use corelog_base::io::random::Random;
+use corelog_protocol::secret::Secret;
 pub use disk_copy::CopyState;
 use disk_copy::DiskCopy;
 pub use format::transactions::{LaneTransaction, TransactionEntry, TransactionNumber};
@@ -135,11 +137,12 @@ pub struct Log {
 }
 
 impl Log {
-    pub fn new(config: LogConfig, random: Random) -> Self {
+    /// `secret`: the source of the segments' nonces. Outside of tests it must come from the operating system.
+    pub fn new(config: LogConfig, random: Random, secret: Secret) -> Self {
         config.check();
         let producers = Producers::new(config.producers_max, config.producer_idle_ms_max);
         Self {
-            common: Common::new(config, random),
+            common: Common::new(config, random, secret),
             lifecycle: Lifecycle::default(),
             ticks: Ticks::default(),
             last_segment: LastSegment::NotWanted,

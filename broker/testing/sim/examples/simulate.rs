@@ -127,6 +127,10 @@ struct Options {
     /// Gives half of the records a deadline of their own. With --planted: plants the bug that sends expired records.
     #[arg(long)]
     deadlines: bool,
+    /// Adds a producer that hides entries, commits, footers and segment files in its records. With --planted: plants the
+    /// bug that takes them for real.
+    #[arg(long, conflicts_with_all = ["growth", "month"])]
+    forger: bool,
     /// Each start of a broker draws other pools of reserved cores. With --planted: plants the bug of pools.
     #[arg(long)]
     pools: bool,
@@ -165,6 +169,7 @@ impl Options {
 
     fn plan(&self, seed: u64, length: u64) -> Plan {
         let plan = self.kind().1(seed, self.brokers, length);
+        let plan = if self.forger { plan.with_forger() } else { plan };
         let plan = if self.groups { plan.with_groups() } else { plan };
         let plan = if self.queues { plan.with_queues() } else { plan };
         let plan = if self.transactions { plan.with_transactions() } else { plan };
@@ -192,6 +197,7 @@ impl Options {
             || self.month
         {
             true => Vec::new(),
+            false if self.forger => coverage::FORGER.to_vec(),
             false if self.pools => coverage::POOLS.to_vec(),
             false if self.healing => coverage::HEALING.to_vec(),
             false if self.growth && self.brokers == 1 => coverage::GROWTH.to_vec(),
@@ -453,6 +459,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
             if options.secure { " --secure" } else { "" },
             if options.deadlines { " --deadlines" } else { "" },
             if options.pools { " --pools" } else { "" },
+            if options.forger { " --forger" } else { "" },
         ]
         .concat();
         println!("--- again: simulate --brokers {}{kind} --seed {seed} --trace", options.brokers);
@@ -494,6 +501,7 @@ fn planted(options: &Options) -> ExitCode {
         _ if options.growth => Bug::GROWTH,
         _ if options.healing => Bug::HEALING,
         _ if options.pools => Bug::POOLS,
+        _ if options.forger => &[Bug::ValueTakenForCommit],
         _ if options.deadlines => &[Bug::ExpiredRecordSent],
         _ if options.secure => Bug::ACCESS,
         _ if options.kafka && options.queues => Bug::SHARE_GROUPS,

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use corelog_health::report::Fault;
-use corelog_keys::{AdminVerifiers, Keyring, KeyringSettings, random_bytes};
-use corelog_protocol::secret::Secret;
+use corelog_keys::{AdminVerifiers, Keyring, KeyringSettings};
 use corelog_shard::{FirstAdmin, SecurityConfig};
 
 use super::periodic_thread::PeriodicThread;
@@ -73,12 +72,11 @@ fn certified_hosts(config: &Config) -> Vec<String> {
     hosts.into_iter().collect()
 }
 
-/// The settings for one shard, with a secret of its own.
+/// The settings for one shard.
 pub(crate) fn shard_settings(config: &Config, keyring: &Keyring) -> SecurityConfig {
     let key = keyring.key();
     let AdminVerifiers { user, sha256, sha512 } = key.first_admin().clone();
     SecurityConfig {
-        secret: Secret::new(random_bytes()),
         cluster_secret: key.cluster_secret(),
         first_admin: FirstAdmin { user, sha256, sha512 },
         plaintext_clients: config.security.plaintext_clients,

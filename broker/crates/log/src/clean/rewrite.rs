@@ -26,7 +26,7 @@ use crate::compact::Compactor;
 use crate::format::footer::SegmentIndex;
 use crate::format::segment_header::SegmentHeader;
 use crate::format::{COMMITS_START, blocks, footer, is_possible, name};
-use crate::read::{ReadContext, Reads};
+use crate::read::{ReadContext, Reads, Scope};
 use crate::repair::RepairCounts;
 use crate::state::epochs::Epochs;
 use crate::state::partitions::Partitions;
@@ -109,11 +109,11 @@ enum Wait {
 }
 
 impl RewriteContext<'_, '_> {
-    fn read_from_disk(&mut self, from: Lsn, bytes: u32, is_thorough: bool) -> LaneRead {
+    fn read_from_disk(&mut self, from: Lsn, bytes: u32) -> LaneRead {
         let Self { io, common, tail, writer, segments, partitions, reads, .. } = self;
         let cx =
             &mut ReadContext { io, common, tail, writer, segments, partitions, is_closing: false };
-        reads.read_lane_from_disk(cx, from, bytes, is_thorough)
+        reads.read_lane_from_disk(cx, from, bytes, Scope::Entries)
     }
 }
 
@@ -158,7 +158,7 @@ impl Rewrite {
     /// `indexes`: the run among the sealed segments. The latest lane checkpoint must be committed.
     pub fn new(cx: &mut RewriteContext<'_, '_>, indexes: Range<usize>, cleanable_end: Lsn) -> Self {
         let file = cx.io.ops.next_file(cx.common.config.owner);
-        let nonce = cx.common.new_nonce();
+        let nonce = cx.common.segment_nonces.draw();
         let first = &cx.segments.sealed()[indexes.start];
         let last = &cx.segments.sealed()[indexes.end - 1];
         let sequences = first.sequence..=last.last_sequence();
@@ -375,7 +375,7 @@ impl Rewrite {
             self.source.sift(cx, &[copy], &mut self.output);
             return cx.io.memory.release(copy.slot);
         }
-        match cx.read_from_disk(from, self.source.read_bytes(), self.repair.is_some()) {
+        match cx.read_from_disk(from, self.source.read_bytes()) {
             LaneRead::Waiting(read) => self.wait = Wait::Read(read),
             LaneRead::Busy => self.pace.back_off(cx.io.now.monotonic),
             _ => self.discard(),

@@ -20,7 +20,7 @@ use super::producers::ProducersImage;
 use super::tier::TierImage;
 use super::transactions::TransactionsImage;
 use super::upkeep::{ClockStep, Tombstones, UpkeepImage};
-use super::{POSITION_MAX, u32_at};
+use super::{EPOCH_END, POSITION_MAX, u32_at};
 
 const VERSION: u32 = 5;
 /// A lane that has had transactions writes this version.
@@ -61,9 +61,7 @@ pub struct EpochImage {
 /// True if epochs and LSNs ascend, and all values are possible.
 pub fn are_possible(epochs: &[EpochImage]) -> bool {
     epochs.is_sorted_by(|a, b| a.epoch < b.epoch && a.first_lsn < b.first_lsn)
-        && epochs
-            .last()
-            .is_none_or(|last| last.epoch < POSITION_MAX && last.first_lsn <= POSITION_MAX)
+        && epochs.last().is_none_or(|last| last.epoch < EPOCH_END && last.first_lsn <= POSITION_MAX)
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]

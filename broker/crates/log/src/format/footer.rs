@@ -16,7 +16,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use super::checkpoint::{self, CHECKPOINT_EPOCH_BYTES, EpochImage, PartitionImage};
-use super::{COMMITS_START, POSITION_MAX, blocks, pages, put, u32_at, u64_at};
+use super::{COMMITS_START, EPOCH_END, POSITION_MAX, blocks, pages, put, u32_at, u64_at};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CRLGFOOT");
 const VERSION: u32 = 4;
@@ -127,7 +127,7 @@ impl SegmentIndex {
             && checkpoint::are_possible(&self.epochs)
             && self.epochs.last().is_none_or(|last| last.first_lsn < self.end_lsn)
             && self.end_lsn <= POSITION_MAX
-            && self.epoch_last < POSITION_MAX
+            && self.epoch_last < EPOCH_END
             && self.replay_end <= self.end_lsn
             && self.first_lsn <= self.end_lsn
             && self.commits_end <= file_bytes

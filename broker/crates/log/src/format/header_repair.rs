@@ -1,12 +1,13 @@
 //! Corrects a single wrong bit in a header. Bits often flip one at a time, and a lost header costs more than its own
 //! bytes: the length up to the next entry, or the offsets that the entry had.
 //!
-//! The CRC32C of 60 bytes has a Hamming distance of 6, so no two valid headers are two bits apart, and a corrected
-//! header is the original. Only bytes that already match the expected values, except for one bit, are tried.
+//! A client can put a valid entry header into a record, so these functions must only be called where a header is known
+//! to have been written (I34).
 //!
 //! The *nonce* is a random number for each use of a segment file, which every commit header
 //! repeats.
 
+use corelog_base::bit_flip;
 use corelog_protocol::batch::BATCH_FORMAT;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, ENTRY_MAGIC, ENTRY_VERSION, EntryHeader};
 use corelog_protocol::ids::{LaneId, Lsn};
@@ -16,62 +17,65 @@ use super::commit_header::{COMMIT_HEADER_BYTES, CommitHeader, MAGIC};
 /// Restores an entry header with at most one wrong bit.
 #[cold]
 pub fn entry_header(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<EntryHeader> {
-    let mut bytes: [u8; ENTRY_HEADER_BYTES] = *bytes.first_chunk()?;
-    // Compare the fields whose values are known: magic number, version, LSN, lane, three zero bytes
-    // and batch format. That rejects most bytes before the costly trial of every bit.
+    let bytes: [u8; ENTRY_HEADER_BYTES] = *bytes.first_chunk()?;
+    // The known fields reject most bytes before the costly trial of every bit.
+    if !resembles_entry_header(&bytes, lane) || wrong_bits(&bytes[20..28], &lsn.0.to_le_bytes()) > 1
+    {
+        return None;
+    }
+    bit_flip::correct(bytes, |bytes| EntryHeader::decode(bytes).ok())
+        .filter(|header| header.lane == lane && header.lsn == lsn)
+}
+
+/// True if at most one bit differs from the fields that all entry headers of this lane share: magic number, version,
+/// lane, three zero bytes and batch format. Other bytes are never taken for such a header, with or without a correction.
+pub fn resembles_entry_header(bytes: &[u8], lane: LaneId) -> bool {
+    let Some(bytes) = bytes.first_chunk::<ENTRY_HEADER_BYTES>() else { return false };
     let wrong = wrong_bits(&bytes[..2], &ENTRY_MAGIC.to_le_bytes())
         + wrong_bits(&bytes[2..3], &[ENTRY_VERSION])
-        + wrong_bits(&bytes[20..28], &lsn.0.to_le_bytes())
         + wrong_bits(&bytes[36..40], &lane.0.to_le_bytes())
         + wrong_bits(&bytes[44..47], &[0; 3])
         + wrong_bits(&bytes[63..], &[BATCH_FORMAT]);
-    if wrong > 1 {
-        return None;
-    }
-    one_bit_away(&mut bytes, |bytes| EntryHeader::decode(bytes).ok())
-        .filter(|header| header.lane == lane && header.lsn == lsn)
+    wrong <= 1
 }
 
 /// Restores a commit header with at most one wrong bit.
 #[cold]
 pub fn commit_header(bytes: &[u8], nonce: u64, position: u64) -> Option<CommitHeader> {
-    let mut bytes: [u8; COMMIT_HEADER_BYTES] = *bytes.first_chunk()?;
+    let bytes: [u8; COMMIT_HEADER_BYTES] = *bytes.first_chunk()?;
     let wrong = wrong_bits(&bytes[..4], &MAGIC.to_le_bytes())
         + wrong_bits(&bytes[8..16], &nonce.to_le_bytes())
         + wrong_bits(&bytes[24..32], &position.to_le_bytes());
     if wrong > 1 {
         return None;
     }
-    one_bit_away(&mut bytes, CommitHeader::decode)
+    bit_flip::correct(bytes, CommitHeader::decode)
         .filter(|header| header.nonce == nonce && header.position == position)
 }
 
-/// True if the bytes look like a damaged commit header of this segment: the nonce matches except for a few bits, and
+/// True if the bytes look like a damaged commit header of this segment: at most two bytes of the nonce are wrong, and
 /// the magic number or the position is right. A header from an earlier use of the file has another nonce.
 pub fn is_damaged_commit_header(bytes: &[u8], nonce: u64, position: u64) -> bool {
     let field = |at: usize, expected: &[u8]| bytes.get(at..at + expected.len()) == Some(expected);
     let stored = bytes.get(8..16).unwrap_or_default();
-    stored.len() == 8
-        && wrong_bits(stored, &nonce.to_le_bytes()) <= 8
+    let intact_bytes =
+        stored.iter().zip(nonce.to_le_bytes()).filter(|(found, own)| **found == *own);
+    // Six bytes leave a client one chance in 10^13 for each block that it fills with guesses.
+    intact_bytes.count() >= 6
         && (field(0, &MAGIC.to_le_bytes()) || field(24, &position.to_le_bytes()))
+}
+
+/// True if a commit of this segment begins with these bytes, although its header is beyond repair. The remains of the
+/// nonce prove that the broker wrote the block, so the first entry follows the header.
+///
+/// A well-formed entry behind the header would prove nothing: a reused file is full of old record values.
+pub fn begins_damaged_commit(bytes: &[u8], nonce: u64, position: u64) -> bool {
+    // An intact header that names another position belongs to a misdirected write.
+    is_damaged_commit_header(bytes, nonce, position) && CommitHeader::decode(bytes).is_none()
 }
 
 fn wrong_bits(found: &[u8], expected: &[u8]) -> u32 {
     found.iter().zip(expected).map(|(found, expected)| (found ^ expected).count_ones()).sum()
-}
-
-fn one_bit_away<const N: usize, T>(
-    bytes: &mut [u8; N],
-    decode: impl Fn(&[u8]) -> Option<T>,
-) -> Option<T> {
-    for bit in 0..N * 8 {
-        bytes[bit / 8] ^= 1 << (bit % 8);
-        if let Some(found) = decode(bytes) {
-            return Some(found);
-        }
-        bytes[bit / 8] ^= 1 << (bit % 8);
-    }
-    None
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::{Epoch, Incarnation, LaneId, Lsn};
 
-use super::{POSITION_MAX, put, u32_at, u64_at};
+use super::{EPOCH_END, POSITION_MAX, put, u32_at, u64_at};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CRLGMNFT");
 const VERSION: u32 = 1;
@@ -127,12 +127,13 @@ impl Manifest {
             return None;
         }
         let number_at = |at| Some(u64_at(block, at)).filter(|number| *number < POSITION_MAX);
+        let epoch_at = |at| Some(Epoch(u64_at(block, at))).filter(|epoch| epoch.0 < EPOCH_END);
         let starts = (RANGES_START..).step_by(RANGE_BYTES).take(u32_at(block, 56) as usize);
         let segments = starts.map(|at| Some(number_at(at)?..=number_at(at + 8)?));
         Some(Self {
             durable_end: Lsn(number_at(24)?),
-            promised: Epoch(number_at(32)?),
-            accepted: Epoch(number_at(40)?),
+            promised: epoch_at(32)?,
+            accepted: epoch_at(40)?,
             lost_end: Lsn(number_at(48)?),
             first_lsn: Lsn(number_at(64)?),
             rewrites: u64_at(block, 72),

@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | block | 4 KiB, the unit of every read and write. |
 //! | sequence | The number of a segment. In `producers` it is Kafka's sequence number instead. |
-//! | nonce | A random number for each use of a file. It tells a segment's bytes from older ones in a reused file. |
+//! | nonce | A secret random number for each use of a file. It tells the structure that the broker wrote from old bytes, and from record contents. |
 //! | local entry | An entry about one replica's own files, such as padding. It takes no LSN. |
 //! | gap | An entry that stands for entries which the cleaner has removed. |
 //! | void | Truncated, but still in its file. |
@@ -43,14 +43,18 @@ use corelog_protocol::entry::EntryHeader;
 /// File position of a segment's first commit, behind the two copies of the segment header.
 pub const COMMITS_START: u64 = 2 * corelog_base::limits::BLOCK_BYTES as u64;
 
-/// Upper limit of every LSN, offset, epoch and sequence in a segment. Larger values are forged, and calculations with
+/// Upper limit of every LSN, offset and sequence in a segment. Larger values are forged, and calculations with
 /// them could overflow.
 pub const POSITION_MAX: u64 = 1 << 62;
+
+/// Every epoch in a segment is below this one. The limit is higher than [`POSITION_MAX`] because release 0.5.0 could
+/// take an epoch just below that from a record's value, and went on counting from there.
+pub const EPOCH_END: u64 = POSITION_MAX + POSITION_MAX / 2;
 
 /// False if an entry header has an intact checksum, but impossible values.
 pub const fn is_possible(header: &EntryHeader) -> bool {
     header.lsn.0 < POSITION_MAX
-        && header.epoch.0 < POSITION_MAX
+        && header.epoch.0 < EPOCH_END
         && header.next_offset().0 <= POSITION_MAX
 }
 

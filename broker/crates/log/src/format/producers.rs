@@ -16,8 +16,8 @@ use corelog_protocol::batch::{put_varint, take_varint};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::POSITION_MAX;
 use super::owners::ProducerOwners;
+use super::{EPOCH_END, POSITION_MAX};
 
 /// Batches that are remembered per producer and partition. A producer may have as many in flight.
 pub const REMEMBERED: usize = 5;
@@ -207,7 +207,8 @@ impl Pair {
 
         let is_possible = |batch: KnownBatch| {
             batch.record_count > 0
-                && batch.base_offset.0.max(batch.lsn.0).max(batch.epoch.0) <= POSITION_MAX
+                && batch.base_offset.0.max(batch.lsn.0) <= POSITION_MAX
+                && batch.epoch.0 < EPOCH_END
         };
         (producer <= ProducerId::MAX && pair.batches().all(is_possible)).then_some(pair)
     }

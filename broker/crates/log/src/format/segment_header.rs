@@ -8,7 +8,7 @@ use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::{ClusterId, Epoch, Incarnation, LaneId, Lsn, Position};
 
-use super::{POSITION_MAX, put, u32_at, u64_at};
+use super::{EPOCH_END, POSITION_MAX, put, u32_at, u64_at};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CRLGSEGM");
 /// Format version. 2: local entries take no LSN. 3: upper bound of unreplaced entries.
@@ -121,11 +121,11 @@ impl SegmentHeader {
         // A checksum does not stop forged bytes, so numbers that could overflow are refused. The
         // end of `unreplaced` may also be `u64::MAX`, which means "unknown".
         let is_possible = header.sequence < POSITION_MAX
-            && header.epoch.0 < POSITION_MAX
+            && header.epoch.0 < EPOCH_END
             && header
                 .replaces_through
                 .is_none_or(|last| (header.sequence..POSITION_MAX).contains(&last))
-            && bound.epoch.0 < POSITION_MAX
+            && bound.epoch.0 < EPOCH_END
             && (bound.end.0 <= POSITION_MAX || bound.end == Lsn(u64::MAX))
             && header.durable_end.0 <= POSITION_MAX
             && header.supersedes.is_none_or(|lsn| lsn.0 <= POSITION_MAX)

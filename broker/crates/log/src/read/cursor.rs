@@ -2,7 +2,8 @@
 //! and collects those that a [`Selection`] wants: `partition.rs` selects the batches of one
 //! partition, `entries.rs` all entries.
 //!
-//! Behind a damaged header the cursor continues with the next readable commit.
+//! Behind a damaged header the cursor continues with the next readable commit. It never searches the bytes in between,
+//! because they are record contents, in which a client may have hidden well-formed entries (I34).
 
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::limits::BLOCK_BYTES;
@@ -12,7 +13,7 @@ use corelog_protocol::ids::{LaneId, Lsn};
 
 use super::hand_out;
 use super::large::Large;
-use super::seek::{BlockStart, Expected, block_start, entry_header, find_entry};
+use super::seek::{BlockStart, block_start, entry_header};
 use crate::format::commit_header::COMMIT_HEADER_BYTES;
 use crate::format::{COMMITS_START, blocks};
 
@@ -75,9 +76,6 @@ pub trait Selection {
 
     /// True if no entry from `next` on may be served.
     fn is_past_end(&self, next: Lsn) -> bool;
-
-    /// An entry that is also searched for behind unreadable ones.
-    fn searched(&self) -> Option<Lsn>;
 }
 
 #[derive(Debug)]
@@ -89,8 +87,7 @@ pub struct SegmentCursor {
     end_position: u64,
     /// LSN of the entry at `position`, or of the next commit.
     next_lsn: Lsn,
-    /// The cursor is at a block boundary and looks for the next commit.
-    is_seeking: bool,
+    expects: Expects,
     /// The index names this position for the next entry. A repair may have moved the entry: then the cursor searches the
     /// segment from its first commit, which begins with this LSN.
     is_at_point: Option<Lsn>,
@@ -101,6 +98,29 @@ pub struct SegmentCursor {
     large: Option<Large>,
 }
 
+/// What the cursor looks for at its position.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Expects {
+    /// The next commit. The position is a block boundary.
+    Commit,
+    /// The next entry of a commit. Its end in the file is known if the cursor has read its header.
+    Entry { commit_end: Option<u64> },
+}
+
+/// Where a cursor has stopped. The position alone is not enough to go on: behind damage it may lie in a record.
+#[derive(Clone, Copy, Debug)]
+pub struct Bookmark {
+    position: u64,
+    next_lsn: Lsn,
+    expects: Expects,
+}
+
+impl Bookmark {
+    pub fn next_lsn(&self) -> Lsn {
+        self.next_lsn
+    }
+}
+
 impl SegmentCursor {
     pub fn new(lane: LaneId, nonce: u64, end_position: u64) -> Self {
         Self {
@@ -109,7 +129,7 @@ impl SegmentCursor {
             position: end_position,
             end_position,
             next_lsn: Lsn(0),
-            is_seeking: true,
+            expects: Expects::Commit,
             is_at_point: None,
             read_bytes_min: 0,
             found_bytes: 0,
@@ -117,17 +137,20 @@ impl SegmentCursor {
         }
     }
 
-    /// Starts at this position, where the entry with this LSN is, or a local one in front of it, or the end of the commit
-    /// before.
-    pub fn start_at(&mut self, position: u64, lsn: Lsn) {
+    /// Goes on where another cursor has stopped.
+    pub fn start_at(&mut self, Bookmark { position, next_lsn, expects }: Bookmark) {
         self.position = position;
-        self.next_lsn = lsn;
-        self.is_seeking = false;
+        self.next_lsn = next_lsn;
+        self.expects = expects;
     }
 
     /// Starts at a point of the index. `first_lsn`: first LSN of the segment.
-    pub fn start_at_point(&mut self, position: u64, lsn: Lsn, first_lsn: Lsn) {
-        self.start_at(position, lsn);
+    pub fn start_at_point(&mut self, position: u64, next_lsn: Lsn, first_lsn: Lsn) {
+        self.start_at(Bookmark {
+            position,
+            next_lsn,
+            expects: Expects::Entry { commit_end: None },
+        });
         self.is_at_point = Some(first_lsn);
     }
 
@@ -135,11 +158,13 @@ impl SegmentCursor {
     pub fn start_at_first_commit(&mut self, first_lsn: Lsn) {
         self.position = COMMITS_START;
         self.next_lsn = first_lsn;
-        self.is_seeking = true;
+        self.expects = Expects::Commit;
     }
 
-    pub fn position(&self) -> u64 {
-        self.position
+    /// `None` behind the last commit. If an entry should follow there, its header is damaged.
+    pub fn bookmark(&self) -> Option<Bookmark> {
+        let Self { position, next_lsn, expects, .. } = *self;
+        (position < self.end_position).then_some(Bookmark { position, next_lsn, expects })
     }
 
     pub fn end_position(&self) -> u64 {
@@ -218,15 +243,12 @@ impl SegmentCursor {
         let at = (self.position - part.position) as usize;
         let bytes = &memory.bytes(part.slot)[at..part.bytes as usize];
         let is_last = part_end >= self.end_position;
-        // A thorough read searches damaged blocks for its entry (`searched`). That needs a whole
-        // block and one header more, since a header may cross the end of the block. Within the
-        // part's first block, reading again would start at the same place.
-        let is_search_short = bytes.len() < BLOCK_BYTES + ENTRY_HEADER_BYTES && at >= BLOCK_BYTES;
-        if selection.searched().is_some() && is_search_short && !is_last {
-            return self.need_more();
-        }
-        if self.is_seeking {
-            return self.seek(selection, bytes);
+        match self.expects {
+            Expects::Commit => return self.seek(selection, bytes),
+            Expects::Entry { commit_end: Some(end) } if self.position >= end => {
+                return self.leave_commit();
+            }
+            Expects::Entry { .. } => {}
         }
         if bytes.len() < ENTRY_HEADER_BYTES && !is_last {
             return self.need_more();
@@ -242,11 +264,7 @@ impl SegmentCursor {
         }
         let Some((header, is_corrected)) = found else {
             // The commit ends here, or a header is damaged. The next commit follows.
-            self.is_seeking = true;
-            if !self.position.is_multiple_of(BLOCK) {
-                self.leave_block(selection, bytes);
-            }
-            return Step::Moved;
+            return self.leave_commit();
         };
 
         match selection.choose(&header, self.found_bytes) {
@@ -308,8 +326,7 @@ impl SegmentCursor {
 
     /// Looks for a commit at this block.
     fn seek<S: Selection>(&mut self, selection: &mut S, bytes: &[u8]) -> Step<S::End> {
-        let Self { lane, nonce, position, next_lsn, .. } = *self;
-        match block_start(bytes, Expected { lane, nonce, position, next_lsn }) {
+        let commit_end = match block_start(bytes, self.nonce, self.position) {
             BlockStart::Commit(header) => {
                 if header.first_lsn < self.next_lsn && header.end_lsn() <= self.next_lsn {
                     // All its entries were found before.
@@ -322,31 +339,24 @@ impl SegmentCursor {
                     return self.end(end);
                 }
                 self.next_lsn = header.first_lsn;
+                Some(self.position + u64::from(header.length))
             }
-            BlockStart::Entries => {}
+            BlockStart::DamagedCommit => None,
             BlockStart::Nothing => {
-                self.leave_block(selection, bytes);
+                self.position += BLOCK;
                 return Step::Moved;
             }
-        }
+        };
         self.position += COMMIT_HEADER_BYTES as u64;
-        self.is_seeking = false;
+        self.expects = Expects::Entry { commit_end };
         Step::Moved
     }
 
-    /// Leaves the block, which has no readable entry here. If an entry is searched, the rest of the block is searched
-    /// first.
-    fn leave_block<S: Selection>(&mut self, selection: &S, bytes: &[u8]) {
-        let rest = BLOCK - self.position % BLOCK;
-        let searched = selection.searched().filter(|searched| self.next_lsn < *searched);
-        let found = searched.and_then(|lsn| {
-            let at = find_entry(bytes, rest as usize, self.lane, lsn)?;
-            Some((at, lsn))
-        });
-        match found {
-            Some((at, lsn)) => self.start_at(self.position + at as u64, lsn),
-            None => self.position += rest,
-        }
+    /// Moves to the next block boundary, where another commit may begin.
+    fn leave_commit<End>(&mut self) -> Step<End> {
+        self.position = blocks(self.position);
+        self.expects = Expects::Commit;
+        Step::Moved
     }
 
     /// The entry extends beyond the part in memory. It is read again from its first block, or in several parts.

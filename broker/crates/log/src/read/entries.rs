@@ -19,13 +19,11 @@ pub struct EntrySelection {
     scope: Scope,
 }
 
-/// How far a read searches for its first entry.
+/// What a read of the lane is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
-    /// Up to the first unreadable entry in front of it.
-    Readable,
-    /// Also behind unreadable entries: another replica has lost the entry, and verifies the one that it receives.
-    Thorough,
+    /// The reader wants the entries.
+    Entries,
     /// Only the checkpoint in front of the first entry is wanted: the snapshot of the lane.
     Snapshot,
 }
@@ -90,9 +88,5 @@ impl Selection for EntrySelection {
 
     fn is_past_end(&self, next: Lsn) -> bool {
         next >= self.end
-    }
-
-    fn searched(&self) -> Option<Lsn> {
-        (self.scope == Scope::Thorough).then_some(self.from)
     }
 }

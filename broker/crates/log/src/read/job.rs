@@ -17,13 +17,15 @@ use super::place::{
     ReadableSegment, locate_time, page_for, point_in_active, point_in_index, point_in_page,
 };
 use super::{
-    Job, PIECE_BYTES, READ_ENDS_MAX, ReadContext, ReadEnd, ReadOutcome, Reads, Target, release_all,
+    IndexSearch, Job, PIECE_BYTES, READ_ENDS_MAX, ReadContext, ReadEnd, ReadOutcome, Reads, Target,
+    release_all,
 };
 use crate::format::blocks;
 use crate::format::footer::IndexPoint;
 use crate::format::pages::Points;
 use crate::state::clock::corrected_time;
 use crate::step::{LaneRead, Located, LogEvent, Lookup, Purpose, Read, ReadId};
+use crate::store::segment::SealedSegment;
 
 impl Reads {
     /// Starts a read from the disk, with a first piece of `piece_bytes`. `None` if too many reads wait already.
@@ -55,6 +57,7 @@ impl Reads {
             target,
             cursor: SegmentCursor::new(cx.common.config.lane, segment.nonce, segment.end_position),
             needs_index: true,
+            index_search: IndexSearch::LanePage,
             part: FilePart { slot, position: 0, bytes: 0 },
             slot_bytes: cx.io.memory.capacity(slot) as u64,
             piece_bytes,
@@ -69,6 +72,9 @@ impl Reads {
     fn begin(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let job = &self.jobs[at];
         let sequence = job.segment.sequence;
+        if let IndexSearch::AllPages { .. } = job.index_search {
+            return self.search_all_pages(cx, at);
+        }
         if let Target::Lane(selection) = &job.target {
             // The snapshot is the checkpoint at the start of the segment, so it needs no index.
             if selection.scope() == Scope::Snapshot {
@@ -78,11 +84,12 @@ impl Reads {
             // A read of the lane usually continues an earlier one, and then needs no index.
             let mut ends = self.lane_read_ends.iter().rev();
             let from = selection.from();
-            if let Some(end) = ends.find(|end| end.sequence == sequence && end.lsn == from) {
-                let ReadEnd { position, lsn, .. } = *end;
+            let is_before =
+                |end: &&ReadEnd| end.sequence == sequence && end.bookmark.next_lsn() == from;
+            if let Some(&ReadEnd { bookmark, .. }) = ends.find(is_before) {
                 let job = &mut self.jobs[at];
                 job.needs_index = false;
-                job.cursor.start_at(position, lsn);
+                job.cursor.start_at(bookmark);
                 return self.order_next_part(cx, at);
             }
         }
@@ -98,15 +105,7 @@ impl Reads {
                     (Some(index), _) => point_in_index(index, &job.target),
                     (None, Some(number)) => {
                         let Some(page) = self.pages.get(cx.io.now.monotonic, sealed, number) else {
-                            let Some(blocks) = blocks_of(sealed, number..number + 1) else {
-                                unreachable!("an index without a footer stays in memory");
-                            };
-                            return self.order_part(
-                                cx,
-                                at,
-                                blocks.start,
-                                blocks.end - blocks.start,
-                            );
+                            return self.order_page(cx, at, sealed, number);
                         };
                         point_in_page(Points::of_page(cx.io.memory.piece(page)), &job.target)
                     }
@@ -117,10 +116,48 @@ impl Reads {
         self.start_at(cx, at, point);
     }
 
+    /// Goes on through the pages of all partitions, and then starts at the best point in them.
+    fn search_all_pages(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
+        let job = &mut self.jobs[at];
+        let (IndexSearch::AllPages { next_page, best }, Some(sealed)) =
+            (&mut job.index_search, cx.segments.find_sealed(job.segment.sequence))
+        else {
+            unreachable!("a segment that is read stays");
+        };
+
+        while *next_page < sealed.lane_page() {
+            let number = *next_page;
+            let Some(page) = self.pages.get(cx.io.now.monotonic, sealed, number) else {
+                return self.order_page(cx, at, sealed, number);
+            };
+            let point = point_in_page(Points::of_page(cx.io.memory.piece(page)), &job.target);
+            *best = best.take().into_iter().chain(point).max_by_key(|point| point.lsn);
+            *next_page += 1;
+        }
+        let best = *best;
+        self.start_at(cx, at, best);
+    }
+
+    fn order_page(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        at: usize,
+        sealed: &SealedSegment,
+        number: usize,
+    ) {
+        let Some(blocks) = blocks_of(sealed, number..number + 1) else {
+            unreachable!("an index without a footer stays in memory");
+        };
+        self.order_part(cx, at, blocks.start, blocks.end - blocks.start);
+    }
+
     /// Starts at a point of the index, or else with the segment's first commit.
     fn start_at(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, point: Option<IndexPoint>) {
         let job = &mut self.jobs[at];
         job.needs_index = false;
+        if let IndexSearch::AllPages { .. } = job.index_search {
+            job.index_search = IndexSearch::Exhausted;
+        }
         let first_lsn = job.segment.first_lsn;
         match point {
             Some(point) => {
@@ -209,14 +246,32 @@ impl Reads {
                         self.remember_end(at, from);
                         self.finish_lane(cx, at, LaneRead::Ready { end, bytes })
                     }
-                    Progress::Ended(lsn) => self.finish_lane(
-                        cx,
-                        at,
-                        LaneRead::Unreadable { lsn, is_device_error: false },
-                    ),
+                    Progress::Ended(lsn) => self.on_unreadable_entry(cx, at, lsn),
                 }
             }
         }
+    }
+
+    /// A read of the lane has found no entry. Consumers may still reach that entry through its partition's page, so
+    /// an upload or a repair must not give it up before it has tried the same.
+    fn on_unreadable_entry(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        at: usize,
+        lsn: Lsn,
+    ) -> Option<ReadOutcome> {
+        let job = &mut self.jobs[at];
+        let sealed = cx.segments.find_sealed(job.segment.sequence);
+        let has_more_points = sealed.is_some_and(|sealed| sealed.index.is_none())
+            && matches!(job.index_search, IndexSearch::LanePage);
+        let is_hidden = job.cursor.next_lsn() < lsn;
+        if has_more_points && is_hidden {
+            job.index_search = IndexSearch::AllPages { next_page: 0, best: None };
+            job.needs_index = true;
+            self.begin(cx, at);
+            return None;
+        }
+        self.finish_lane(cx, at, LaneRead::Unreadable { lsn, is_device_error: false })
     }
 
     /// The device has failed twice to read a part of the file.
@@ -256,8 +311,10 @@ impl Reads {
     fn on_index_read(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let job = &mut self.jobs[at];
         let sequence = job.segment.sequence;
-        let number =
-            cx.segments.find_sealed(sequence).and_then(|sealed| page_for(sealed, &job.target));
+        let number = match job.index_search {
+            IndexSearch::AllPages { next_page, .. } => Some(next_page),
+            _ => cx.segments.find_sealed(sequence).and_then(|sealed| page_for(sealed, &job.target)),
+        };
         let is_intact = number.is_some_and(|number| {
             self.pages.insert(cx, sequence, number..number + 1, job.part.slot)
         });
@@ -282,13 +339,12 @@ impl Reads {
     fn remember_end(&mut self, at: usize, from: Lsn) {
         let Job { segment: ReadableSegment { sequence, .. }, ref cursor, .. } = self.jobs[at];
         let ends = &mut self.lane_read_ends;
-        ends.retain(|end| end.sequence != sequence || end.lsn != from);
-        // Behind the last commit there is nothing to read. If there should be, its header is damaged.
-        if cursor.position() < cursor.end_position() {
+        ends.retain(|end| end.sequence != sequence || end.bookmark.next_lsn() != from);
+        if let Some(bookmark) = cursor.bookmark() {
             if ends.len() == READ_ENDS_MAX {
                 ends.remove(0);
             }
-            ends.push(ReadEnd { sequence, position: cursor.position(), lsn: cursor.next_lsn() });
+            ends.push(ReadEnd { sequence, bookmark });
         }
     }
 

@@ -50,8 +50,9 @@ use corelog_base::io::time::Monotonic;
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset};
-use cursor::{FilePart, SegmentCursor};
-use entries::{EntrySelection, Scope};
+use cursor::{Bookmark, FilePart, SegmentCursor};
+use entries::EntrySelection;
+pub use entries::Scope;
 use extent::BatchPosition;
 use gather::{Gather, Receiver};
 use load::Load;
@@ -62,6 +63,7 @@ use plan::Limits;
 use shelf::Shelf;
 pub use timestamps::TimestampFilter;
 
+use crate::format::footer::IndexPoint;
 use crate::format::{COMMITS_START, blocks};
 use crate::state::clock;
 use crate::state::partitions::{Partition, Partitions};
@@ -95,6 +97,7 @@ struct Job {
     cursor: SegmentCursor,
     /// The segment's index is being read from its footer.
     needs_index: bool,
+    index_search: IndexSearch,
     /// The part of the file that is being read.
     part: FilePart,
     slot_bytes: u64,
@@ -105,12 +108,25 @@ struct Job {
     is_canceled: bool,
 }
 
+/// The pages of a footer in which a read of the lane looks for its start.
+#[derive(Clone, Copy, Debug)]
+enum IndexSearch {
+    /// Only the page for searches by LSN, which has one point in each 32 KiB.
+    LanePage,
+    /// A damaged header lies between that point and the wanted entry, and a partition's page may have a point behind it.
+    /// `best`: the latest point up to the entry in the pages before `next_page`.
+    AllPages {
+        next_page: usize,
+        best: Option<IndexPoint>,
+    },
+    Exhausted,
+}
+
 /// The end of a read of the lane. The next read of the same follower continues there.
 #[derive(Clone, Copy, Debug)]
 struct ReadEnd {
     sequence: u64,
-    position: u64,
-    lsn: Lsn,
+    bookmark: Bookmark,
 }
 
 /// Follow-up of a read that is done.
@@ -357,13 +373,12 @@ impl Reads {
     }
 
     /// Reads all entries from LSN `from` on, for a follower: from the tail cache, or from the disk. Includes commits that
-    /// are not durable yet. `is_thorough`: finds the first entry even behind unreadable ones.
+    /// are not durable yet.
     pub fn read_lane(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
         from: Lsn,
         bytes_max: u32,
-        is_thorough: bool,
         pieces: &mut Vec<Piece>,
     ) -> LaneRead {
         if from >= cx.writer.sendable_end(cx.tail) {
@@ -383,7 +398,7 @@ impl Reads {
             cx.common.counters.reads_cached += 1;
             return cached::read_lane(cx.io.memory, commits, from, bytes_max, pieces);
         }
-        self.read_lane_from_disk(cx, from, bytes_max, is_thorough)
+        self.read_lane_from_disk(cx, from, bytes_max, Scope::Entries)
     }
 
     /// As [`Self::read_lane`], but from the disk even if the entries are cached.
@@ -392,9 +407,8 @@ impl Reads {
         cx: &mut ReadContext<'_, '_>,
         from: Lsn,
         bytes_max: u32,
-        is_thorough: bool,
+        scope: Scope,
     ) -> LaneRead {
-        let scope = if is_thorough { Scope::Thorough } else { Scope::Readable };
         let (segment, end) = match segment_with(cx.segments, cx.tail, from) {
             Ok(found) => found,
             Err(answer) => return answer,

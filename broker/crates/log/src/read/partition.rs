@@ -167,8 +167,4 @@ impl Selection for PartitionSelection {
     fn is_past_end(&self, _next: Lsn) -> bool {
         false
     }
-
-    fn searched(&self) -> Option<Lsn> {
-        None
-    }
 }

@@ -112,6 +112,12 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             continue;
         }
 
+        // None of its entries can be trusted, so the commit counts as missing.
+        if commit.has_foreign_entries() {
+            decision.commits_truncated += u64::from(commit.first_lsn >= durable_end);
+            continue;
+        }
+
         // LSNs and epochs never fall, so such a commit is no part of this log.
         let is_stale = commit.first_lsn < next_lsn;
         let epoch_decreases = commit.epoch_first != 0 && commit.epoch_first < epoch;

@@ -2,8 +2,8 @@
 //! bytes may be arbitrary: each step advances by at least a block or an entry.
 //!
 //! At a block boundary the walker looks for a commit header with this segment's nonce and its own position. Without
-//! one, it checks whether the expected entry follows a damaged header. Else it tries the next block, since intact
-//! commits may follow a torn one after a power cut.
+//! one it tries the next block, since intact commits may follow a torn one after a power cut. Such a block may hold
+//! any bytes that a client has ever produced, so only the nonce, which no client knows, marks a commit (I34).
 //!
 //! The walker is in one of three places: between commits (`seek`), in front of an entry's header
 //! (`in_commit`), or inside its body (`in_body`). Each of these functions returns false if it needs
@@ -49,6 +49,7 @@ pub struct WalkedCommit {
     /// Durable end in its header. 0 without a header.
     pub durable_end: Lsn,
     pub epoch_first: u64,
+    /// Equals `epoch_first` unless the commit is `bound`.
     pub epoch_last: u64,
     /// Entries without a readable header: all from the first damaged header to the end of the commit.
     pub lost: u64,
@@ -64,6 +65,12 @@ pub struct WalkedCommit {
 impl WalkedCommit {
     pub fn is_whole(&self) -> bool {
         self.bound && self.lost == 0 && self.damaged == 0
+    }
+
+    /// True if all entry headers are well-formed, but are not those that the commit header describes. Some of them are
+    /// old record values then, and nothing says which.
+    pub fn has_foreign_entries(&self) -> bool {
+        self.header.is_some() && self.lost == 0 && !self.bound
     }
 }
 
@@ -209,16 +216,12 @@ impl Walker {
             return true;
         }
 
-        // A misdirected commit may reach into the place of the next one. Following its entries would skip that commit.
-        let is_misdirected =
-            CommitHeader::decode(bytes).is_some_and(|header| header.position != self.position);
-        let behind = bytes.get(COMMIT_HEADER_BYTES..).filter(|_| !is_misdirected);
-        // No commit header is here. If the expected entry follows where the header would end, only
-        // the header is damaged, and the commit is walked without it. Otherwise try the next block.
+        // If enough of the header is left to prove that a commit begins here, its entries are walked without it.
+        let is_commit = header_repair::begins_damaged_commit(bytes, self.nonce, self.position)
+            || is_planted(Bug::ValueTakenForCommit);
+        let entries = bytes.get(COMMIT_HEADER_BYTES..).unwrap_or_default();
         match self.expected {
-            Some(expected)
-                if behind.is_some_and(|behind| self.entry(behind, expected).is_some()) =>
-            {
+            Some(expected) if is_commit && self.entry(entries, expected).is_some() => {
                 self.begin_commit(None, expected, sink);
             }
             _ => {
@@ -277,8 +280,12 @@ impl Walker {
         let entry = self.entry(bytes, current.next_lsn);
         let Some(current) = &mut self.current else { return false };
 
-        let count = current.header.map(|header| u64::from(header.entry_count));
-        if count == Some(current.entries) {
+        let is_over = match current.header {
+            Some(header) => current.entries == u64::from(header.entry_count),
+            // The commit may end at this block boundary, and old record values may follow it.
+            None => self.position.is_multiple_of(BLOCK),
+        };
+        if is_over {
             self.finish_commit(sink);
             return true;
         }
@@ -409,6 +416,16 @@ impl Walker {
                 found.end_lsn = current.next_lsn;
                 found.end_position = blocks(self.position).max(found.position + BLOCK);
             }
+        }
+
+        // A torn commit can have old record values in place of its later entries, and only the digest detects them.
+        // The first entry header is safe, because it shares a sector with the commit header.
+        if !found.bound {
+            found.epoch_last = found.epoch_first;
+        }
+        if found.has_foreign_entries() {
+            found.whole_end = found.first_lsn;
+            found.has_checkpoint = false;
         }
         self.position = found.end_position;
         self.expected = Some(found.end_lsn);

@@ -14,7 +14,7 @@ use corelog_protocol::ids::Lsn;
 
 use super::scrub::{SCRUB_READ_BYTES, Scrub};
 use super::{Outcome, Repair, RepairContext, Target};
-use crate::read::{ReadContext, Reads};
+use crate::read::{ReadContext, Reads, Scope};
 use crate::recover::Gap;
 use crate::state::tail::Tail;
 use crate::step::{Common, LaneRead, LogEvent};
@@ -134,7 +134,7 @@ impl Damage {
     pub fn advance_scrub(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_>) {
         let now = cx.io.now.monotonic;
         let Some(from) = self.scrub.next_read(cx.segments, cx.tail, now) else { return };
-        let read = match reads.read_lane_from_disk(cx, from, SCRUB_READ_BYTES, false) {
+        let read = match reads.read_lane_from_disk(cx, from, SCRUB_READ_BYTES, Scope::Entries) {
             LaneRead::Waiting(read) => Some(read),
             _ => None,
         };

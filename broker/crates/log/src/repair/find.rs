@@ -59,7 +59,7 @@ impl DamageFinder {
             // The commit may begin with a local entry, such as padding, which takes no LSN. That
             // tells the epoch too: it has the epoch of the entry in front of it.
             self.epoch_after = (commit.epoch_first > 0).then_some(commit.epoch_first);
-            return self.miss(commit.first_lsn, commit.position, true);
+            return self.miss(commit.first_lsn, commit.position, Some(commit));
         }
         // A truncation leaves its entries in the file, so a commit can reach beyond `end`. Only the
         // entries below `end` must be intact. `whole_end` is where the commit's intact prefix ends.
@@ -93,6 +93,7 @@ impl DamageFinder {
                 is_closed: true,
                 header: Some(header),
                 number: commit.number,
+                is_one_commit: true,
             });
         }
     }
@@ -102,12 +103,12 @@ impl DamageFinder {
         if !self.is_done() {
             let end = self.end;
             let position = self.end_position;
-            self.miss(end, position, false);
+            self.miss(end, position, None);
         }
     }
 
-    /// Notes a range without intact commits. `is_closed`: another commit begins where the range ends.
-    fn miss(&mut self, end: Lsn, end_position: u64, is_closed: bool) {
+    /// Notes a range without intact commits. `behind`: the commit that begins where the range ends.
+    fn miss(&mut self, end: Lsn, end_position: u64, behind: Option<&WalkedCommit>) {
         self.found = Some(DamagedRange {
             lane: self.lane,
             nonce: self.nonce,
@@ -116,9 +117,10 @@ impl DamageFinder {
             first: self.next,
             end: end.min(self.end),
             void_from: self.end,
-            is_closed: is_closed && end <= self.end,
+            is_closed: behind.is_some() && end <= self.end,
             header: None,
             number: self.number,
+            is_one_commit: behind.is_some_and(|commit| commit.number == self.number + 1),
         });
     }
 

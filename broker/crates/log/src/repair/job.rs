@@ -206,6 +206,14 @@ impl Repair {
         is_filled
     }
 
+    /// Another replica has only the header of the missing entry. The repair goes on if that locates the entry here.
+    pub fn offer_header(&mut self, cx: &mut RepairContext<'_, '_>, header: &EntryHeader) {
+        let old = self.reader.part(cx.io.memory);
+        if self.rebuild.as_mut().is_some_and(|rebuild| rebuild.locate(old, header)) {
+            self.rebuild_commit(cx);
+        }
+    }
+
     /// Marks the missing entry as lost, since no replica has it. `header`: its header, if another replica still has
     /// that. Returns false if the mark has no room or no header is known: then the range stays as it is.
     pub fn mark_lost(

@@ -7,9 +7,15 @@
 //! ```
 //! If the commit's header is readable, the result equals the original, byte for byte, which its digest proves. If not,
 //! the range becomes a single commit, even if there were several.
+//!
+//! The old bytes are read only at positions where an entry is known to begin. Any other position may lie in a record's
+//! value, where a client may have hidden a well-formed entry (I34).
 
+use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::checksum::Crc;
-use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind, GAP_BODY};
+use corelog_protocol::entry::{
+    ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind, GAP_BODY,
+};
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
 use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
@@ -37,6 +43,8 @@ pub struct DamagedRange {
     pub header: Option<CommitHeader>,
     /// Number of the commit in the segment, for a new header.
     pub number: u64,
+    /// The range is known to have had only one commit, so its entries keep their positions.
+    pub is_one_commit: bool,
 }
 
 /// Next step of the rebuild.
@@ -66,26 +74,41 @@ pub struct Rebuild {
     /// Where the next entry is expected in the old bytes, and where it goes in the new ones.
     source: usize,
     target: usize,
+    boundary: Boundary,
     next: Lsn,
     epoch: Epoch,
     count: u32,
-
     digest: Crc,
+}
+
+/// What is known about the position at which the next entry is expected in the old bytes.
+///
+/// With an intact commit header, the sizes of the entries lead to each next one. Without it the damage may have hidden
+/// the end of a commit, with its padding. A computed position is then a guess until an entry from another replica is
+/// found in its place.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Boundary {
+    /// The previous entry ended here.
+    Certain,
+    /// It is certain if this entry, which has come from another replica, is found in front of it.
+    Behind(EntryHeader),
+    Unknown,
 }
 
 impl Rebuild {
     /// `epoch`: epoch of the entry in front of the range.
     pub fn new(range: DamagedRange, epochs: Option<Epochs>, epoch: Epoch) -> Self {
         let next = range.first;
+        let boundary = if range.header.is_some() { Boundary::Certain } else { Boundary::Unknown };
         Self {
             range,
             epochs,
             source: COMMIT_HEADER_BYTES,
             target: COMMIT_HEADER_BYTES,
+            boundary,
             next,
             epoch,
             count: 0,
-
             digest: Crc::new(),
         }
     }
@@ -125,6 +148,7 @@ impl Rebuild {
     /// Copies readable entries from the old bytes, up to the first one that is missing. `new` must have room for all of
     /// `old`.
     pub fn advance(&mut self, old: &[u8], new: &mut [u8]) -> Next {
+        self.check_boundary(old);
         while !self.is_over() {
             let Some((header, at)) = self.find(old) else {
                 if self.next >= self.range.end.min(self.range.void_from) {
@@ -147,10 +171,11 @@ impl Rebuild {
             let body = if header.kind == EntryKind::Gap { Some(&GAP_BODY[..]) } else { body };
             let is_sound = |body: &&[u8]| header.check_body(body).is_ok() || header.is_lost(body);
             self.source = at;
+            self.boundary = Boundary::Certain;
             let Some(body) = body.filter(is_sound) else {
                 if header.is_local() || header.lsn >= self.range.void_from {
                     // No other replica has this entry, and its content is repeated elsewhere or void.
-                    if !self.mark_lost(&header, new) {
+                    if !self.put_lost(&header, new) {
                         return Next::Wrong;
                     }
                     continue;
@@ -165,17 +190,68 @@ impl Rebuild {
         self.finish(new)
     }
 
+    /// Decides whether an entry begins at `source`, as far as that is still open.
+    fn check_boundary(&mut self, old: &[u8]) {
+        let is_certain = match self.boundary {
+            Boundary::Certain => true,
+            Boundary::Behind(previous) => {
+                let start = self.source - previous.entry_bytes();
+                self.header_at(old, start, previous.lsn) == Some(previous)
+            }
+            Boundary::Unknown => self.count == 0 && self.begins_damaged_commit(old, 0),
+        };
+        self.boundary = if is_certain { Boundary::Certain } else { Boundary::Unknown };
+    }
+
+    /// Another replica has only the header of the missing entry. Returns true if that is found where the entry was
+    /// guessed to begin, which makes the position certain. This replica may then have the last intact body.
+    pub fn locate(&mut self, old: &[u8], header: &EntryHeader) -> bool {
+        let is_found = self.boundary == Boundary::Unknown
+            && self.continues_at(self.source)
+            && self.header_at(old, self.source, self.next) == Some(*header)
+            && self.may_be_next(header);
+        if is_found {
+            self.boundary = Boundary::Certain;
+        }
+        is_found
+    }
+
+    fn begins_damaged_commit(&self, old: &[u8], block: usize) -> bool {
+        let bytes = old.get(block..).unwrap_or_default();
+        header_repair::begins_damaged_commit(
+            bytes,
+            self.range.nonce,
+            self.range.position + block as u64,
+        )
+    }
+
+    /// Reads an entry header in the old bytes. A single wrong bit is corrected.
+    fn header_at(&self, old: &[u8], at: usize, lsn: Lsn) -> Option<EntryHeader> {
+        let bytes = old.get(at..)?;
+        let intact = EntryHeader::decode(bytes).ok();
+        intact.or_else(|| header_repair::entry_header(bytes, self.range.lane, lsn))
+    }
+
+    /// Whether the commit is known to go on at `at`, where one of its entries has ended. Without its header, a block
+    /// boundary may be its end.
+    fn continues_at(&self, at: usize) -> bool {
+        self.range.header.is_some() || !at.is_multiple_of(BLOCK_BYTES)
+    }
+
     /// Finds the header of the next entry in the old bytes: behind the last entry, or at the beginning of another
     /// commit.
     fn find(&self, old: &[u8]) -> Option<(EntryHeader, usize)> {
-        let here = self.source;
-        let block = blocks(here as u64) as usize + COMMIT_HEADER_BYTES;
-        let places = [Some(here), self.range.header.is_none().then_some(block)];
+        let is_here = self.boundary == Boundary::Certain && self.continues_at(self.source);
+        let block = self.source.next_multiple_of(BLOCK_BYTES);
+        let is_in_next_commit =
+            self.range.header.is_none() && self.begins_damaged_commit(old, block);
+
+        let places = [
+            is_here.then_some(self.source),
+            is_in_next_commit.then_some(block + COMMIT_HEADER_BYTES),
+        ];
         places.into_iter().flatten().find_map(|at| {
-            let bytes = old.get(at..)?;
-            let intact = EntryHeader::decode(bytes).ok();
-            let header = intact
-                .or_else(|| header_repair::entry_header(bytes, self.range.lane, self.next))?;
+            let header = self.header_at(old, at, self.next)?;
             self.may_be_next(&header).then_some((header, at))
         })
     }
@@ -204,12 +280,17 @@ impl Rebuild {
         lsn: Lsn,
     ) -> Option<Salvaged<'a>> {
         let is_put = lsn < self.next && self.range.first <= lsn;
-        let mut rest = if is_put {
-            new.get(COMMIT_HEADER_BYTES..self.target)?
-        } else {
-            old.get(COMMIT_HEADER_BYTES..)?
+        let (bytes, mut at) = match is_put {
+            true => (new.get(..self.target)?, COMMIT_HEADER_BYTES),
+            false if self.boundary == Boundary::Certain => (old, self.source),
+            false => return None,
         };
-        loop {
+        if !(self.range.first..self.range.end).contains(&lsn) {
+            return None;
+        }
+
+        while is_put || self.continues_at(at) {
+            let rest = bytes.get(at..)?;
             let header = EntryHeader::decode(rest).ok()?;
             let entry = rest.get(..header.entry_bytes())?;
             if header.lsn == lsn && header.lane == self.range.lane && !header.is_local() {
@@ -219,8 +300,9 @@ impl Rebuild {
                     Err(_) => Salvaged::Header(header),
                 });
             }
-            rest = &rest[header.entry_bytes()..];
+            at += header.entry_bytes();
         }
+        None
     }
 
     /// Adds a missing entry from another replica. False if it is not the entry that was here.
@@ -240,12 +322,32 @@ impl Rebuild {
         // itself. Only the digest in the commit's header can prove that this replica had the same
         // gap.
         let is_shared = header.kind != EntryKind::Gap || self.range.header.is_some();
-        is_it && is_provable && is_shared && !header.is_local() && self.put(&header, body, new)
+        let is_put =
+            is_it && is_provable && is_shared && !header.is_local() && self.put(&header, body, new);
+        if is_put {
+            self.on_supplied(header);
+        }
+        is_put
+    }
+
+    /// The last entry has not come from the old bytes, so it may have begun elsewhere in them.
+    fn on_supplied(&mut self, header: EntryHeader) {
+        if self.range.header.is_none() {
+            self.boundary = Boundary::Behind(header);
+        }
     }
 
     /// Adds an entry that is lost on all replicas: its header, and a body that says so. False if the body is too short
     /// for that.
     pub fn mark_lost(&mut self, header: &EntryHeader, new: &mut [u8]) -> bool {
+        let is_put = self.put_lost(header, new);
+        if is_put {
+            self.on_supplied(*header);
+        }
+        is_put
+    }
+
+    fn put_lost(&mut self, header: &EntryHeader, new: &mut [u8]) -> bool {
         let mut body = vec![0; header.body_len as usize];
         self.may_be_next(header)
             && header.write_lost_body(&mut body)
@@ -281,8 +383,31 @@ impl Rebuild {
         true
     }
 
+    /// True if a record in the rebuilt entries contains what looks like an entry header.
+    fn has_hidden_header(&self, new: &[u8]) -> bool {
+        let mut next_entry = COMMIT_HEADER_BYTES;
+        for at in (COMMIT_HEADER_BYTES..self.target).step_by(ENTRY_ALIGNMENT) {
+            if at == next_entry {
+                let Ok(header) = EntryHeader::decode(&new[at..]) else { return true };
+                next_entry += header.entry_bytes();
+            } else if header_repair::resembles_entry_header(&new[at..self.target], self.range.lane)
+            {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Completes the commit: writes the header in front of the entries, and zeros behind them.
     fn finish(&mut self, new: &mut [u8]) -> Next {
+        // If the entries have moved, the segment's index points into the middle of them. A reader would accept any
+        // valid header there. So if a record resembles one, the whole segment is replaced instead.
+        let is_in_place = self.range.is_one_commit
+            || self.boundary == Boundary::Certain && self.source == self.target;
+        if !is_in_place && self.has_hidden_header(new) {
+            return Next::Wrong;
+        }
+
         let header = match self.range.header {
             Some(header) => {
                 // The old header stays, so it must describe exactly the rebuilt entries.

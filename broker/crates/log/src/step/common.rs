@@ -6,11 +6,13 @@ use std::collections::{BTreeSet, VecDeque};
 use corelog_base::io::disk::{DiskDone, DiskOrder, FileId, OpId};
 use corelog_base::io::random::Random;
 use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::secret::Secret;
 
 use super::config::LogConfig;
 use super::counters::LogCounters;
 use super::event::{LogEvent, LogFailure, ReadId};
 use super::io::Io;
+use super::nonces::SegmentNonces;
 
 /// Why a disk order was given. Decides which part of the log handles its completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,6 +62,7 @@ pub struct Common {
     pub failure: Option<LogFailure>,
     /// Free bytes of the disk at the last look.
     pub free_bytes: Option<u64>,
+    pub segment_nonces: SegmentNonces,
     /// Disk orders in flight. There are few, so a list is enough.
     orders: Vec<Ordered>,
     /// Follows the disk orders themselves. So a stop also closes the files of a task that it has cut short.
@@ -68,20 +71,21 @@ pub struct Common {
 }
 
 impl Common {
-    pub fn new(config: LogConfig, random: Random) -> Self {
+    pub fn new(config: LogConfig, mut random: Random, secret: Secret) -> Self {
         Self {
             config,
             counters: LogCounters::default(),
             events: VecDeque::with_capacity(64),
             failure: None,
             free_bytes: None,
+            segment_nonces: SegmentNonces::new(secret, random.next_u64()),
             orders: Vec::with_capacity(64),
             open_files: BTreeSet::new(),
             random,
         }
     }
 
-    /// A random number that tells a new file or object from all earlier ones.
+    /// A random number that tells a new object in the bucket from all earlier ones. It is no secret.
     pub fn new_nonce(&mut self) -> u64 {
         self.random.next_u64()
     }

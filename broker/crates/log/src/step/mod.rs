@@ -18,6 +18,7 @@ mod counters;
 mod event;
 mod io;
 mod lifecycle;
+mod nonces;
 mod pace;
 mod producer_info;
 mod settings;
@@ -33,6 +34,7 @@ pub use event::{
 };
 pub use io::{Io, OpIds};
 pub use lifecycle::{Lifecycle, Phase};
+pub use nonces::SegmentNonces;
 pub use pace::{Pace, Priority};
 pub use producer_info::ProducerInfo;
 pub use settings::{FlushMethod, LogSettings};

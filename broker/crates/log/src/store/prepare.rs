@@ -22,7 +22,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Position};
 use super::reserve::ReserveAccess;
 use crate::format::segment_header::SegmentHeader;
 use crate::format::{COMMITS_START, blocks, name};
-use crate::step::{Common, Io, LogConfig, LogCounters, LogFailure, Purpose};
+use crate::step::{Common, Io, LogConfig, LogCounters, LogFailure, Purpose, SegmentNonces};
 
 /// Expired files that are kept for reuse. Retention does not drop exactly one segment per roll: with one spare file,
 /// every third roll under steady load had to create a new file.
@@ -59,7 +59,6 @@ impl Spare {
 /// The variable fields of the next segment's header: see [`SegmentHeader`].
 #[derive(Clone, Copy, Debug)]
 pub struct HeaderFields {
-    pub nonce: u64,
     pub supersedes: Option<Lsn>,
     pub is_from_snapshot: bool,
     pub durable_end: Lsn,
@@ -147,6 +146,7 @@ pub struct Preparer {
 pub struct PrepareContext<'a> {
     pub config: &'a LogConfig,
     pub counters: &'a mut LogCounters,
+    pub nonces: &'a mut SegmentNonces,
     pub now: Monotonic,
     pub header: HeaderFields,
     /// No segment is active yet.
@@ -360,14 +360,9 @@ impl Preparer {
                 DiskOrder::Create { file: self.next.file, place, bytes: self.next.file_bytes }
             }
             Stage::Head => {
-                let HeaderFields {
-                    nonce,
-                    supersedes,
-                    is_from_snapshot,
-                    durable_end,
-                    epoch,
-                    unreplaced,
-                } = cx.header;
+                let HeaderFields { supersedes, is_from_snapshot, durable_end, epoch, unreplaced } =
+                    cx.header;
+                let nonce = cx.nonces.draw();
                 self.next.nonce = nonce;
                 let header = SegmentHeader {
                     lane,

@@ -201,7 +201,6 @@ impl Segments {
         let is_start = self.active.is_none();
         let is_replicated = common.config.replicated;
         let header = HeaderFields {
-            nonce: common.new_nonce(),
             // The first segment after a start says from which LSN on all older segments are void.
             supersedes: is_start.then_some(tail.next_lsn),
             is_from_snapshot: is_start && self.is_from_snapshot,
@@ -213,6 +212,7 @@ impl Segments {
         let mut cx = PrepareContext {
             config: &common.config,
             counters: &mut common.counters,
+            nonces: &mut common.segment_nonces,
             now: io.now.monotonic,
             header,
             is_start,

@@ -9,6 +9,7 @@ mod compaction;
 mod crash;
 mod damage;
 mod durability;
+mod forgery;
 mod lane_reads;
 mod old_footers;
 mod producers;

@@ -32,7 +32,7 @@ fn corrupt(rig: &mut Rig, name: &str, range: std::ops::Range<usize>) {
 }
 
 /// Supplies each missing entry from the other log, until the repair is done. Returns the LSNs of these entries.
-fn repair_from(rig: &mut Rig, other: &mut Rig) -> Vec<u64> {
+pub fn repair_from(rig: &mut Rig, other: &mut Rig) -> Vec<u64> {
     let mut filled = Vec::new();
     while let Some((lsn, _)) = rig.log.missing_entry() {
         let (_, entry) = other.copies(lsn, 1).expect("it has it");
@@ -294,17 +294,17 @@ fn replica_waiting_for_one_entry_can_supply_its_neighbors() {
     leader.stop();
 }
 
+/// Only the size of the damaged entry says where the next one begins, and another replica supplies that.
 #[test]
-fn entries_behind_a_damaged_header_can_be_read_for_other_replicas() {
+fn entries_behind_a_damaged_header_are_found_again_without_a_copy_of_them() {
     for size in SIZES {
         let (mut leader, mut rig) = followed(size);
         let (name, at) = place_of(&rig, 7, size);
         corrupt(&mut rig, &name, at..at + 40);
-        for lsn in 9..60 {
-            let right = leader.copies(Lsn(lsn), 1).unwrap().1;
-            assert!(rig.entry(Lsn(lsn)).is_ok_and(|entry| entry == right), "{size}: {lsn}");
-        }
-        assert!(matches!(rig.entry(Lsn(8)), Err(LaneRead::Unreadable { lsn: Lsn(8), .. })));
+        assert!(matches!(rig.copies(Lsn(8), 1), Err(LaneRead::Unreadable { lsn: Lsn(8), .. })));
+
+        assert_eq!(repair_from(&mut rig, &mut leader), [8]);
+        assert!(rig.all_copies(Lsn(0)) == leader.all_copies(Lsn(0)));
         rig.stop();
         leader.stop();
     }
@@ -342,15 +342,16 @@ fn repair_does_not_move_intact_entries() {
     let (mut leader, mut rig) = followed(6_000);
     let places = |rig: &Rig| (0..60).map(|tag| place_of(rig, tag, 6_000)).collect::<Vec<_>>();
     let before = places(&rig);
-    // Damages the beginning of a commit up to its first entry, and the header of the next commit.
+    // Destroys the beginning of a commit up to its first entry. The next commit's header keeps only its nonce and magic.
     let begins = |place: &&(String, usize)| place.1 % 4096 == 64;
     let firsts: Vec<_> = before.iter().filter(begins).collect();
     let mut neighbours = firsts.windows(2).skip(2).filter(|two| two[0].0 == two[1].0);
     let [first, second] = neighbours.next().unwrap() else { unreachable!() };
     corrupt(&mut rig, &first.0, first.1 - 64..first.1 + 64);
-    corrupt(&mut rig, &second.0, second.1 - 64..second.1);
+    corrupt(&mut rig, &second.0, second.1 - 48..second.1);
     scrub(&mut rig);
-    assert_eq!(repair_from(&mut rig, &mut leader).len(), 1);
+    // The second entry is requested too. Finding it in its place proves where the following ones begin.
+    assert_eq!(repair_from(&mut rig, &mut leader).len(), 2);
     assert!(is_repair_done(&rig) && !rig.log.is_damaged());
     assert_eq!(places(&rig), before);
     assert_eq!(rig.read_all(P, 0).0.len(), 60);

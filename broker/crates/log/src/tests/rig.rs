@@ -14,6 +14,7 @@ use corelog_protocol::checksum::seal_body;
 use corelog_protocol::entry::{Entries, EntryHeader, EntryKind};
 pub use corelog_protocol::ids::PartitionId;
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, Position};
+use corelog_protocol::secret::Secret;
 use corelog_testkit::SimMemory;
 
 use crate::{
@@ -253,7 +254,7 @@ impl Rig {
     /// A rig whose log is not started.
     pub fn made(config: LogConfig, disk: Disk) -> Self {
         let mut rig = Self {
-            log: Log::new(config, Random::new(disk.files.len() as u64 + 9)),
+            log: Log::new(config, Random::new(disk.files.len() as u64 + 9), Secret::new([3; 32])),
             memory: SimMemory::new(1),
             ops: OpIds::default(),
             disk,
@@ -467,9 +468,7 @@ impl Rig {
 
     /// Reads one entry for another replica that has lost it.
     pub fn entry(&mut self, lsn: Lsn) -> Result<Vec<u8>, LaneRead> {
-        let mut pieces = Vec::new();
-        let answer = self.call(|log, io| log.read_entry(io, lsn, &mut pieces));
-        self.copied(lsn, answer, pieces).map(|(_, entry)| entry)
+        self.copies(lsn, 1).map(|(_, entry)| entry)
     }
 
     /// Waits for a read of the lane's entries. Returns its first LSN, its answer and its pieces.

@@ -245,7 +245,7 @@ impl Scan {
         };
         if now >= self.allowed_at && self.pace.admit(now, cx.tail.next_lsn, priority) {
             let mut pieces = Vec::new();
-            let answer = reads.read_lane(cx, self.position, bytes, true, &mut pieces);
+            let answer = reads.read_lane(cx, self.position, bytes, &mut pieces);
             self.on_read(cx, access, answer, pieces, keeps_all);
             if matches!(self.wait, Wait::Nothing) {
                 self.pace.back_off(now);

@@ -256,17 +256,7 @@ impl Log {
             return LaneRead::Failed;
         }
         let (reads, _, mut cx) = self.reading(io);
-        reads.read_lane(&mut cx, from, bytes_max, false, pieces)
-    }
-
-    /// Reads one entry for a replica that has lost it, even if the entries in front of it are unreadable here. Answers as
-    /// [`Self::read_lane`]. The receiver verifies that it is the right entry.
-    pub fn read_entry(&mut self, io: &mut Io<'_>, lsn: Lsn, pieces: &mut Vec<Piece>) -> LaneRead {
-        if !self.lifecycle.is_recovered() || self.lifecycle.is_closing() {
-            return LaneRead::Failed;
-        }
-        let (reads, _, mut cx) = self.reading(io);
-        reads.read_lane(&mut cx, lsn, 1, true, pieces)
+        reads.read_lane(&mut cx, from, bytes_max, pieces)
     }
 
     /// Reads the checkpoint at the beginning of the log, as a snapshot for a follower that is further behind. Answers as

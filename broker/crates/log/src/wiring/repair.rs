@@ -129,6 +129,17 @@ impl Log {
         is_filled
     }
 
+    /// Supplies the header of the missing entry, from a replica that has lost its body. This log may have the body
+    /// behind a destroyed header, and can locate it now.
+    pub fn offer_missing_header(&mut self, io: &mut Io<'_>, header: &EntryHeader) {
+        if self.lifecycle.is_closing() {
+            return;
+        }
+        let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
+        self.damage.continue_repair(cx, &self.tail, |repair, cx| repair.offer_header(cx, header));
+        self.advance(io);
+    }
+
     /// Marks the missing entry as lost, since no replica has it. `header`: its header, if another replica still has
     /// that. Returns false if the mark has no room or no header is known: then the range stays as it is.
     pub fn mark_lost(&mut self, io: &mut Io<'_>, header: Option<EntryHeader>) -> bool {

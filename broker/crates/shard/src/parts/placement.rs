@@ -216,7 +216,7 @@ impl Parts {
             && state.is_first_lane(id)
             && state.topics().values().next().is_some();
         config.must_exist = has_served_alone || cx.is_inherited(id);
-        let mut log = Log::new(config, Random::new(cx.random.next_u64()));
+        let mut log = Log::new(config, Random::new(cx.random.next_u64()), cx.config.secret.clone());
         log.pause_cleaning(self.space.is_cleaner_paused());
         let is_unusable = self.lanes.is_unusable(cx.config, directory);
         if is_unusable {

@@ -66,6 +66,9 @@ pub struct ShardConfig {
     /// Random number drawn at each start of the broker, the same for all its shards. Distinguishes the processes of one
     /// broker.
     pub life: u64,
+    /// Drawn from the operating system at each start, for this shard alone. Whatever a client must not predict is
+    /// derived from it: the nonces of segments and logins, and the names of connections.
+    pub secret: Secret,
     /// Age of the data directories, updated by [`super::event::Event::DirectoriesAged`]. 0: unknown.
     pub age: u32,
     /// Brokers that found the cluster, or existing members if this broker joins. Includes this broker; sorted by id.
@@ -106,8 +109,6 @@ pub struct ShardConfig {
 /// Settings of a broker that has a cluster key.
 #[derive(Clone, Debug)]
 pub struct SecurityConfig {
-    /// Drawn from the operating system at each start. Nonces and the names of connections are derived from it.
-    pub secret: Secret,
     /// The secret behind the salts of unknown users. It comes from the cluster key, so all brokers and restarts share it.
     pub cluster_secret: Secret,
     pub first_admin: FirstAdmin,
@@ -153,6 +154,7 @@ impl ShardConfig {
             connections_per_address_max: limits::CONNECTIONS_PER_ADDRESS_DEFAULT,
             broker: BrokerId(1),
             life: 1,
+            secret: Secret::new([1; 32]),
             age: 0,
             cluster_brokers: Vec::new(),
             join: false,

@@ -1,8 +1,6 @@
 //! Hello: the first request of a client connection. Checks protocol version and cluster, starts the login if the
 //! broker has a cluster key, and enforces connection limits.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
-
 use corelog_api::refusal::REMOVED;
 use corelog_api::{Refusal, Ticket};
 use corelog_base::io::connection::Conn;
@@ -32,17 +30,17 @@ const ARRIVING: Nanos = Nanos::from_millis(500);
 const INDEX_MASK: u64 = (1 << 24) - 1;
 
 /// Name of a connection for its client, never 0. A client of the same principal that knows the name can close the
-/// connection, so the bits above the index are a hash that includes a random number of this process.
+/// connection, so the bits above the index are derived from the shard's secret.
 fn name_of(config: &ShardConfig, conn: Conn) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (config.life, config.broker.0, config.shard.0, conn.index, conn.generation).hash(&mut hasher);
-    let mut hash = hasher.finish();
-    // Other brokers know `life`, and the hash is not made to keep it secret.
-    if let Some(security) = &config.security {
-        let [b0, b1, b2, b3, b4, b5, b6, b7, ..] =
-            security.secret.derive(&[b"connection", &hash.to_le_bytes()]);
-        hash = u64::from_le_bytes([b0, b1, b2, b3, b4, b5, b6, b7]);
-    }
+    let [b0, b1, b2, b3, b4, b5, b6, b7, ..] = config.secret.derive(&[
+        b"connection",
+        &config.life.to_le_bytes(),
+        &config.broker.0.to_le_bytes(),
+        &config.shard.0.to_le_bytes(),
+        &conn.index.to_le_bytes(),
+        &conn.generation.to_le_bytes(),
+    ]);
+    let hash = u64::from_le_bytes([b0, b1, b2, b3, b4, b5, b6, b7]);
     (hash & !INDEX_MASK).max(INDEX_MASK + 1) | u64::from(conn.index)
 }
 

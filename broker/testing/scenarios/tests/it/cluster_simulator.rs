@@ -129,3 +129,24 @@ fn client_of_a_lone_broker_follows_its_partitions_into_the_cluster() {
     let outcome = run_plan(Plan::growth(283, 3, length_default(3)), Bug::None, false);
     assert_eq!(outcome.violation, None);
 }
+
+#[test]
+fn records_that_imitate_the_log_are_never_taken_for_it() {
+    let mut counts = Counts::default();
+    for seed in FIRST + 900..FIRST + 912 {
+        let brokers = if seed.is_multiple_of(4) { 3 } else { 1 };
+        let plan = Plan::draw(seed, brokers, length_default(brokers)).with_forger();
+        let outcome = run_plan(plan, Bug::None, false);
+        assert_eq!(outcome.violation, None, "seed {seed}, {brokers} brokers");
+        counts.merge(&outcome.counts);
+    }
+    for name in corelog_sim::world::coverage::FORGER {
+        assert!(counts.get(name) > 0, "{name}");
+    }
+}
+
+#[test]
+fn value_taken_for_a_commit_is_caught() {
+    let (_, violation) = seeds_until_caught(Bug::ValueTakenForCommit, 1, FIRST, 100).unwrap();
+    assert!(violation.to_string().contains("I34"), "{violation}");
+}

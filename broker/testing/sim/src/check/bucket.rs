@@ -41,6 +41,7 @@ impl BucketCheck {
     }
 
     pub fn on_pack_stored(&mut self, name: &str, content: &[u8]) -> Checked {
+        super::forgeries::check(content, "uploaded")?;
         let mut places = Vec::new();
         for (header, _) in entries(content) {
             let place = (header.partition, header.base_offset);

@@ -8,13 +8,13 @@ use std::collections::btree_map::Entry as Slot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, Offset, PartitionId, ProducerId};
 
 use super::expired::{Content, Expired};
-use crate::check::entries::{Placed, entries};
+use super::forgeries::is_forged;
+use crate::check::entries::{Placed, commit_positions, entries};
 use crate::check::record::{StoredRecord, record_ids};
 use crate::trace::{Checked, Violation};
 
@@ -144,7 +144,8 @@ fn is_written_again(before: &[u8], bytes: &[u8]) -> bool {
 /// The entries of data lanes in a block and behind it that are whole and take an LSN.
 fn replicated(bytes: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
     let inside = bytes.get(COMMIT_HEADER_BYTES..).unwrap_or_default();
-    entries(inside).filter(|(header, body)| {
+    // A torn commit may go on with the old values in its file.
+    entries(inside).take_while(|(header, _)| !is_forged(header)).filter(|(header, body)| {
         header.lane.0 != 0 && !header.is_local() && header.check_body(body).is_ok()
     })
 }
@@ -219,7 +220,7 @@ impl Disks {
     ) -> Checked {
         let mut found: BTreeMap<(u32, u64), BTreeSet<Id>> = BTreeMap::new();
         for file in files {
-            for block in (0..file.len()).step_by(BLOCK_BYTES) {
+            for block in commit_positions(file) {
                 for (header, body) in replicated(&file[block..]) {
                     self.note(&header, body, expired)?;
                     for (header, id) in self.originals_of(&header) {
@@ -337,6 +338,12 @@ impl Disks {
             }
         }
         Ok(())
+    }
+
+    /// The entries of a lane, the newest first.
+    pub fn newest_of(&self, lane: u32) -> impl Iterator<Item = &EntryHeader> {
+        let entries = self.known.range((lane, 0, 0)..=(lane, u64::MAX, u64::MAX));
+        entries.rev().map(|(_, known)| &known.header)
     }
 
     pub fn known(&self, lane: u32, epoch: u64, lsn: u64) -> Option<&Known> {

@@ -1,7 +1,11 @@
 //! The entry format, as far as checks believe it: batches at their places, and the entries in bytes.
 
+use corelog_base::limits::BLOCK_BYTES;
+use corelog_log::format::commit_header::COMMIT_HEADER_BYTES;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Offset, PartitionId};
+
+use super::forgeries::is_forged;
 
 /// A batch at its place.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -19,5 +23,28 @@ pub fn entries(mut bytes: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
         let body = bytes.get(ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + header.body_len as usize)?;
         bytes = bytes.get(header.entry_bytes()..).unwrap_or_default();
         Some((header, body))
+    })
+}
+
+/// The positions in a segment file at which a broker has written a commit, in any life of the file.
+///
+/// The forger's records contain commits too. Its own ones are marked, and those that it has copied from another file
+/// have neither this file's nonce nor their own position. One of the two survives a corrupt byte.
+pub fn commit_positions(file: &[u8]) -> impl Iterator<Item = usize> {
+    (0..file.len()).step_by(BLOCK_BYTES).filter(|block| {
+        let field = |at: usize| file.get(block + at..block + at + 8);
+        let is_in_place =
+            field(8) == file.get(48..56) || field(24) == Some(&(*block as u64).to_le_bytes()[..]);
+        let first = file.get(block + COMMIT_HEADER_BYTES..).map(EntryHeader::decode);
+        is_in_place && !first.is_some_and(|first| first.is_ok_and(|header| is_forged(&header)))
+    })
+}
+
+/// The positions of the consecutive entries from position `first` on.
+pub fn entry_positions(bytes: &[u8], first: usize) -> impl Iterator<Item = usize> {
+    let mut next = first;
+    entries(bytes.get(first..).unwrap_or_default()).map(move |(header, _)| {
+        next += header.entry_bytes();
+        next - header.entry_bytes()
     })
 }

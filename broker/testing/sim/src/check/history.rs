@@ -30,6 +30,8 @@ enum Fate {
 struct Sent {
     topic: usize,
     bytes: u32,
+    /// Bytes in its key and headers, beyond those of an ordinary record.
+    extra_bytes: u32,
     wall_ms: i64,
     fate: Fate,
     seen: Option<(PartitionRef, u64)>,
@@ -112,6 +114,12 @@ pub struct ReadBack {
     pub compacted: BTreeSet<u64>,
 }
 
+impl Sent {
+    fn stored_bytes_max(&self) -> u64 {
+        u64::from(self.bytes + self.extra_bytes) + OVERHEAD_BYTES_MAX
+    }
+}
+
 impl History {
     pub fn add_topic(&mut self, kept: Kept) -> usize {
         self.topics.push(Topic { kept, deleted: false });
@@ -139,6 +147,7 @@ impl History {
         sent.push(Sent {
             topic,
             bytes: bytes as u32,
+            extra_bytes: 0,
             wall_ms,
             fate: Fate::Open,
             seen: None,
@@ -213,6 +222,11 @@ impl History {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// The record has so many further bytes in its key or its headers, which count for retention by size.
+    pub fn set_extra_bytes(&mut self, id: RecordId, bytes: usize) {
+        self.sent[id.producer as usize][id.sequence as usize].extra_bytes = bytes as u32;
     }
 
     /// A consumer has read a record whose bytes agree with its identity.
@@ -478,12 +492,7 @@ impl History {
             return Ok(());
         }
         let Partition { acked, seen, .. } = &self.partitions[&place];
-        // A lower bound of what stays: values alone, without keys and headers.
-        let kept: u64 = read
-            .records
-            .values()
-            .map(|id| u64::from(self.sent_of(*id).bytes) + OVERHEAD_BYTES_MAX)
-            .sum();
+        let kept: u64 = read.records.values().map(|id| self.sent_of(*id).stored_bytes_max()).sum();
         // Damaged records count as kept: the medium has changed them, not retention.
         let mut damaged = 0;
         for &(from, end) in &read.corrupt {
@@ -496,8 +505,7 @@ impl History {
                 // The sizes of some damaged records are unknown.
                 return Ok(());
             }
-            let bytes = known.values().map(|id| u64::from(self.sent_of(*id).bytes));
-            damaged += bytes.map(|bytes| bytes + OVERHEAD_BYTES_MAX).sum::<u64>();
+            damaged += known.values().map(|id| self.sent_of(*id).stored_bytes_max()).sum::<u64>();
         }
         let kept = kept + damaged;
         let by_size = bytes.is_some_and(|bytes| kept >= bytes);

@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_base::limits::BLOCK_BYTES;
 use corelog_log::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
 use corelog_protocol::entry::{ENTRY_ALIGNMENT, EntryHeader};
 
 use super::Checks;
 use super::disks::{Disks, Id};
-use crate::check::entries::entries;
+use crate::check::entries::{commit_positions, entries};
 use crate::disk::Image;
 use crate::trace::Violation;
 
@@ -16,7 +15,7 @@ use crate::trace::Violation;
 fn read(image: &Image, disks: &Disks) -> BTreeMap<(u32, u64), BTreeSet<Id>> {
     let mut found: BTreeMap<(u32, u64), BTreeSet<Id>> = BTreeMap::new();
     for file in image.files.values() {
-        for block in (0..file.len()).step_by(BLOCK_BYTES) {
+        for block in commit_positions(file) {
             for (header, body) in entries_of_commit(&file[block..]) {
                 if !header.is_local() && header.check_body(body).is_ok() {
                     let key = (header.lane.0, header.lsn.0);

@@ -19,6 +19,7 @@ pub mod disks;
 pub mod entries;
 pub mod epochs;
 pub mod expired;
+pub mod forgeries;
 pub mod groups;
 pub mod healing;
 pub mod history;
@@ -44,6 +45,7 @@ use std::collections::BTreeSet;
 
 use answers::{AnswerCheck, Request};
 use commits::Commits;
+use corelog_log::format::commit_header::COMMIT_HEADER_BYTES;
 use corelog_protocol::Durability;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::{Epoch, LaneId, Offset, ProducerId};
@@ -117,6 +119,7 @@ impl Checks {
 
     /// Records a write that a flush has just covered, over the bytes that were durable there before.
     pub fn on_durable_write(&mut self, broker: usize, before: &[u8], bytes: &[u8]) -> Checked {
+        forgeries::check(bytes.get(COMMIT_HEADER_BYTES..).unwrap_or_default(), "written")?;
         disks::check_padding(bytes)?;
         for (header, id) in
             self.disks.on_durable_write(broker, before, bytes, &self.commits.expired)?
@@ -213,6 +216,7 @@ impl Checks {
         has: impl Fn(LaneId) -> bool,
         payload: &[u8],
     ) -> Checked {
+        forgeries::check(payload, "served")?;
         let mut lanes = BTreeSet::new();
         let mut read = 0;
         for (header, body) in entries(payload) {
@@ -288,6 +292,7 @@ impl Checks {
         message: &LaneMessage,
         payload: &[u8],
     ) -> Checked {
+        forgeries::check(payload, "sent to a replica")?;
         if let LaneMessage::Append(Append { first, committed, .. }) = message {
             let mut next = *first;
             for (header, body) in entries(payload) {

@@ -15,6 +15,13 @@ pub type StoredRecord = (u64, RecordId);
 /// The shortest value that carries an identity.
 pub const VALUE_BYTES_MIN: usize = 12;
 
+/// Stands in place of the length in a value from [`write_carrier`], which has so many bytes of its own.
+const CARRIER: u32 = u32::MAX;
+pub const CARRIER_BYTES: usize = 16;
+
+/// In a key, the forger's bytes follow this one.
+pub const KEY_SEPARATOR: u8 = b'/';
+
 /// The value of a record, of `len` bytes, written into a buffer that is used again.
 pub fn write_value(id: RecordId, len: usize, value: &mut Vec<u8>) {
     assert!(len >= VALUE_BYTES_MIN);
@@ -31,15 +38,25 @@ pub fn write_value(id: RecordId, len: usize, value: &mut Vec<u8>) {
     }
 }
 
+/// The value of a record that carries these bytes of the forger. A checksum takes the place of the pattern.
+pub fn write_carrier(id: RecordId, carried: &[u8], value: &mut Vec<u8>) {
+    value.clear();
+    value.extend_from_slice(&id.producer.to_le_bytes());
+    value.extend_from_slice(&id.sequence.to_le_bytes());
+    value.extend_from_slice(&CARRIER.to_le_bytes());
+    value.extend_from_slice(&(crc32c::crc32c(carried) ^ pattern(id) as u32).to_le_bytes());
+    value.extend_from_slice(carried);
+}
+
 /// Returns the identity in a value, if every byte agrees with it.
 pub fn read_value(value: &[u8], scratch: &mut Vec<u8>) -> Option<RecordId> {
     let word = |at: usize| value.get(at..at + 4)?.try_into().ok().map(u32::from_le_bytes);
     let id = RecordId { producer: word(0)?, sequence: word(4)? };
-    let len = word(8)? as usize;
-    if len != value.len() {
-        return None;
+    match word(8)? {
+        CARRIER => write_carrier(id, value.get(CARRIER_BYTES..)?, scratch),
+        len if len as usize == value.len() => write_value(id, value.len(), scratch),
+        _ => return None,
     }
-    write_value(id, len, scratch);
     (scratch == value).then_some(id)
 }
 

@@ -52,7 +52,6 @@ pub fn verifier(mechanism: Mechanism) -> Verifier {
 /// Settings of a broker that takes every mechanism under TLS, and none without.
 pub fn security() -> SecurityConfig {
     SecurityConfig {
-        secret: Secret::new([1; 32]),
         cluster_secret: Secret::new([2; 32]),
         first_admin: FirstAdmin {
             user: ADMIN.into(),

@@ -13,6 +13,7 @@ use corelog_log::{
 };
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, PartitionId};
+use corelog_protocol::secret::Secret;
 use corelog_shard::effect::{Effect, Effects};
 use corelog_testkit::SimMemory;
 
@@ -139,7 +140,7 @@ impl<D: Device> Rig<D> {
         let mut random = Random::new(seed);
         let memory = SimMemory::new(random.next_u64());
         let mut rig = Self {
-            log: Log::new(config, random),
+            log: Log::new(config, random, Secret::new([3; 32])),
             disk,
             memory,
             reported: Reported::default(),

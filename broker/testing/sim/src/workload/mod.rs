@@ -7,6 +7,7 @@ mod access_operator;
 mod bucket;
 mod churn;
 mod consumers;
+mod forger;
 pub mod groups;
 mod growth;
 mod hostile;
@@ -42,6 +43,8 @@ pub enum Role {
     Consumer(usize),
     /// Creates, fills and deletes a topic, again and again.
     Churn,
+    /// Hides entries, commits and footers in its records.
+    Forger,
     /// Breaks the protocol.
     Hostile,
     /// Moves lanes and drains brokers.
@@ -81,6 +84,7 @@ pub struct Workloads {
     producers: Vec<producers::Producer>,
     consumers: Vec<consumers::Consumer>,
     churn: Option<churn::Churn>,
+    forger: Option<forger::Forger>,
     pub hostile: hostile::Hostile,
     operator: operator::Operator,
     growth: growth::GrowthOperator,
@@ -133,6 +137,7 @@ impl Workloads {
             self.consumers.push(consumers::Consumer::new(client, *plan));
         }
         self.churn = plan.churns.then(|| churn::Churn::new(cx));
+        self.forger = plan.has_forger.then(|| forger::Forger::new(cx));
         if plan.hostile > 0 {
             cx.add_client(Role::Hostile, |_| {});
         }
@@ -187,6 +192,9 @@ impl Workloads {
             Role::Producer(index) => self.producers[index].work(cx, &self.topics),
             Role::Consumer(index) => self.consumers[index].work(cx),
             Role::Churn => self.churn.iter_mut().for_each(|churn| churn.work(cx)),
+            Role::Forger => {
+                self.forger.iter_mut().for_each(|forger| forger.work(cx, &self.topics));
+            }
             Role::Hostile => self.hostile.work(cx, client),
             Role::Operator => self.operator.work(cx, client),
             Role::GrowthOperator => self.growth.work(cx, client),

@@ -11,7 +11,7 @@ use super::queues::draw_due;
 use super::topic_name;
 use crate::check::expired::Expired;
 use crate::check::history::{Kept, PartitionRef};
-use crate::check::record::{RecordId, key_of, read_value, write_value};
+use crate::check::record::{KEY_SEPARATOR, RecordId, key_of, read_value, write_value};
 use crate::trace::{Checked, Violation};
 use crate::world::Cx;
 
@@ -86,6 +86,7 @@ impl Cx<'_> {
             self.violated(Violation::new("I10", text));
             return None;
         };
+        let key = key.and_then(|key| key.split(|byte| *byte == KEY_SEPARATOR).next());
         if key.is_some_and(|key| key != key_of(id)) {
             let text = format!("{place:?} offset {offset}: the key is another one");
             self.violated(Violation::new("I10", text));
@@ -133,14 +134,14 @@ impl Cx<'_> {
 
     pub fn produce(
         &mut self,
-        Sender { client, producer, mut delivery }: Sender,
+        sender: Sender,
         topic: usize,
         partition: Option<u32>,
         bytes: usize,
         level: Durability,
     ) {
         let wall_ms = self.wall_ms();
-        let id = self.checks_mut().history.on_send(producer, topic, bytes, wall_ms);
+        let id = self.checks_mut().history.on_send(sender.producer, topic, bytes, wall_ms);
         let (mut value, name, key) = (Vec::new(), topic_name(topic), key_of(id));
         write_value(id, bytes, &mut value);
         let mut record = Record::to(&name).value(&value).level(level);
@@ -157,6 +158,12 @@ impl Cx<'_> {
         if is_compacted && bytes.is_multiple_of(3) {
             (record.value, record.headers) = (None, &identity);
         }
+        self.send_record(sender, id, record);
+    }
+
+    /// Hands a record to its client. The history knows of it already.
+    pub fn send_record(&mut self, sender: Sender, id: RecordId, mut record: Record<'_>) {
+        let Sender { client, mut delivery, .. } = sender;
         self.count("records sent");
         if self.plan().has_deadlines
             && delivery.is_some()
@@ -172,7 +179,7 @@ impl Cx<'_> {
             delivery = Some(nanos);
         }
         if let Some(delivery) = delivery
-            && level.is_acknowledged()
+            && record.level.is_some_and(Durability::is_acknowledged)
         {
             let now = self.now();
             self.checks_mut().deliveries.on_accepted(id, now, delivery);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use corelog_base::io::bucket::BucketOrder;
 
 use super::World;
+use crate::check::entries::entry_positions;
 use crate::trace::Violation;
 
 /// Time for all repairs, in ns. The cluster takes up to 20 s to confirm that its claim is lost.
@@ -99,6 +100,12 @@ impl World {
         let at = self.random.below(content.len() as u64) as usize;
         let mut rotten = content.to_vec();
         rotten[at] ^= 1;
+        // A repair corrects one bit in a header. Only worse damage hides where the next entry begins.
+        if self.plan.has_forger && self.random.chance(2, 3) {
+            let starts: Vec<_> = entry_positions(&content, 0).collect();
+            let start = starts.get(self.random.below(starts.len() as u64 + 1) as usize);
+            rotten.iter_mut().skip(*start.unwrap_or(&at)).take(16).for_each(|byte| *byte ^= 0x5a);
+        }
         let damaged = match self.random.below(3) {
             0 => None,
             1 => Some(content.slice(..at)),

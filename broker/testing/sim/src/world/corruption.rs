@@ -10,21 +10,22 @@ use std::ops::Range;
 
 use corelog_base::io::disk::DiskPath;
 use corelog_base::limits::BLOCK_BYTES;
-use corelog_protocol::entry::{ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_log::format::COMMITS_START;
+use corelog_log::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::PartitionId;
 
 use super::World;
-use crate::check::entries::entries;
+use super::plan::Theme;
+use crate::check::entries::{commit_positions, entries, entry_positions};
 use crate::check::history::PartitionRef;
-use crate::disk::InodeId;
 use crate::disk::image::folder_of;
+use crate::disk::{InodeId, SECTOR_BYTES};
 use crate::workload::topic_number;
 
 const METADATA: &str = "lanes/0";
 /// Changes several bits: readers repair a single one in a header.
 const CORRUPTION_MASK: u8 = 0x5a;
-const HEADER_BLOCKS: usize = 2;
-const COMMIT_HEADER_BYTES: usize = 64;
 /// Number of later entries after which the commits on every disk attest that an entry was durable. If every copy of a
 /// younger entry is corrupted, the log looks torn, and no replica can tell the difference.
 const ATTESTED: usize = 32;
@@ -42,8 +43,19 @@ impl World {
             let bytes = self.machines[broker].disk.files().durable(inode);
             replicated(bytes, block)
                 .for_each(|header| self.checks.corrupt.on_corrupted(broker, &header));
-            let at = block * BLOCK_BYTES + self.random.below(BLOCK_BYTES as u64) as usize;
+            let start = block * BLOCK_BYTES;
+            let may_wipe = self.plan.has_forger
+                && self.plan.theme == Theme::Corruption
+                && can_be_rebuilt(bytes, start);
+            let at = start + self.random.below(BLOCK_BYTES as u64) as usize;
             self.corrupt_byte(broker, inode, at);
+
+            // Without the commit's header, nothing tells its entries from those in the forger's records.
+            if may_wipe && self.random.chance(1, 2) {
+                let files = self.machines[broker].disk.files_mut();
+                files.damage(inode, start as u64, SECTOR_BYTES, |sector| sector.fill(0));
+                self.counts.one("fault commit header wiped");
+            }
         }
     }
 
@@ -136,7 +148,9 @@ impl World {
         let mut found = Vec::new();
         for inode in self.data_files(broker) {
             let bytes = files.durable(inode);
-            for at in (HEADER_BLOCKS * BLOCK_BYTES..bytes.len()).step_by(ENTRY_ALIGNMENT) {
+            for at in commit_positions(bytes)
+                .flat_map(|commit| entry_positions(bytes, commit + COMMIT_HEADER_BYTES))
+            {
                 if !bytes[at..].starts_with(&wanted) {
                     continue;
                 }
@@ -164,7 +178,7 @@ impl World {
         let mut found = Vec::new();
         for inode in self.data_files(broker) {
             let bytes = files.durable(inode);
-            for block in HEADER_BLOCKS..bytes.len() / BLOCK_BYTES {
+            for block in commit_positions(bytes).map(|position| position / BLOCK_BYTES) {
                 let inside = &bytes[block * BLOCK_BYTES + COMMIT_HEADER_BYTES..];
                 let may_corrupt = |header| self.checks.corrupt.may_corrupt(broker, &header);
                 if entries(inside).next().is_some() && replicated(bytes, block).all(may_corrupt) {
@@ -196,4 +210,13 @@ pub(super) fn is_data(place: &DiskPath) -> bool {
 fn replicated(bytes: &[u8], block: usize) -> impl Iterator<Item = EntryHeader> + '_ {
     let inside = &bytes[block * BLOCK_BYTES + COMMIT_HEADER_BYTES..];
     entries(inside).map(|(header, _)| header).filter(|header| !header.is_local())
+}
+
+/// Whether a replica notices that this commit has vanished, and can fetch it again. That takes a later commit which
+/// attests it. A segment's first commit has the replica's own checkpoint.
+fn can_be_rebuilt(file: &[u8], position: usize) -> bool {
+    let Some(commit) = CommitHeader::decode(&file[position..]) else { return false };
+    let mut others = commit_positions(file).filter_map(|at| CommitHeader::decode(&file[at..]));
+    position as u64 > COMMITS_START
+        && others.any(|other| other.nonce == commit.nonce && other.durable_end > commit.end_lsn())
 }

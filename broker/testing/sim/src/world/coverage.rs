@@ -281,6 +281,10 @@ pub const GROWING_CLUSTER: &[&str] = &[
     "checked I14 new replicas",
 ];
 
+/// Counters for runs with the forger.
+pub const FORGER: &[&str] =
+    &["records with forged contents", "segment files copied into records", "segments_recycled"];
+
 /// Counters for runs with a bucket.
 pub const BUCKET: &[&str] = &[
     "uploads",

@@ -14,12 +14,14 @@ use corelog_base::io::random::Random;
 use corelog_controller::State;
 use corelog_shard::Shard;
 
+use super::corruption::is_data;
 use super::machine::address;
 use super::plan::{CutWay, Plan};
 use super::streams::{Owner, Protocol};
 use super::{Action, World};
 use crate::check::Checks;
 use crate::check::record::RecordId;
+use crate::disk::image::folder_of;
 use crate::trace::{Checked, Violation};
 use crate::workload::{Role, Workloads};
 
@@ -261,6 +263,16 @@ impl Cx<'_> {
     pub fn shards_of(&self, broker: usize) -> impl Iterator<Item = &Shard> {
         let process = self.world.machines[broker].process.iter();
         process.flat_map(|process| &process.shards).map(|sim| &sim.shard)
+    }
+
+    /// The oldest segment file of some data lane on this broker, if it is no longer written.
+    pub fn sealed_segment(&self, broker: usize) -> Option<&[u8]> {
+        let files = self.world.machines[broker].disk.files();
+        let segments: Vec<_> = files.names().iter().filter(|(place, _)| is_data(place)).collect();
+        // The two newest files of a lane are its active and its prepared segment.
+        let three =
+            segments.windows(3).find(|three| folder_of(three[0].0) == folder_of(three[2].0))?;
+        Some(files.live(*three[0].1))
     }
 
     /// Counts the starts of a broker. `None` while it is down.

@@ -10,7 +10,7 @@ use super::World;
 use super::corruption::is_data;
 use super::machine::DueCut;
 use super::plan::{CutStyle, DiskFault, Theme};
-use crate::check::entries::entries;
+use crate::check::entries::{commit_positions, entries};
 use crate::check::medium::promises;
 use crate::disk::{Fault, Image, SECTOR_BYTES};
 use crate::trace::Violation;
@@ -22,7 +22,7 @@ impl World {
     pub(super) fn damage(&mut self, image: &mut Image) {
         let mut places = Vec::new();
         for (place, bytes) in image.files.iter().filter(|(place, _)| is_data(place)) {
-            for block in (0..bytes.len()).step_by(BLOCK_BYTES) {
+            for block in commit_positions(bytes) {
                 if entries(&bytes[(block + 64).min(bytes.len())..]).next().is_some() {
                     places.push((place.clone(), block));
                 }

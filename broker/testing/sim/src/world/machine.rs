@@ -20,7 +20,7 @@ use corelog_testkit::SimMemory;
 use super::backups::Backup;
 use super::lost_files::FileLoss;
 use super::plan::{CutStyle, DiskFault, Theme, rack_name};
-use super::security::security_config;
+use super::security::{secret_of, security_config};
 use super::swapped_disks::OtherDisk;
 use super::{Action, World};
 use crate::disk::SimDisk;
@@ -280,7 +280,8 @@ impl World {
         config.advertise = self.address_of(broker);
         config.kafka_endpoint =
             self.plan.kafka_listeners().map(|layout| crate::kafka::endpoint(broker, layout));
-        config.security = self.plan.is_secured.then(|| security_config(seed));
+        config.security = self.plan.is_secured.then(security_config);
+        config.secret = secret_of(seed);
         config.life = seed | 1;
         config.age = self.machines[broker].age();
         if broker > 0 || !self.plan.is_alone_at(self.now) {

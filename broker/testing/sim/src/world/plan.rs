@@ -423,6 +423,8 @@ pub struct Plan {
     pub is_secured: bool,
     /// Half of the producers' records have a deadline of their own.
     pub has_deadlines: bool,
+    /// One more producer hides the log's own structure in its records.
+    pub has_forger: bool,
     /// Each start of a broker draws pools of reserved cores.
     pub has_pools: bool,
     /// Transactional producers of all kinds run beside the other clients.
@@ -478,7 +480,8 @@ impl Plan {
         let partitions: usize = self.topics.iter().map(|topic| topic.partitions as usize).sum();
         // The probe writes too, and so does the client that creates and deletes topics.
         let kafka = self.kafka.map_or(0, |_| crate::workload::kafka::PRODUCERS);
-        let entries = (self.producers.len() + kafka + 1) * partitions
+        let entries = (self.producers.len() + kafka + usize::from(self.has_forger) + 1)
+            * partitions
             + if self.churns { 24 } else { 0 }
             + if self.has_transactions { 48 } else { 0 };
         let is_damaging = matches!(self.theme, Theme::Medium | Theme::Corruption | Theme::Decay);
@@ -659,6 +662,7 @@ impl Plan {
             kafka: None,
             is_secured: false,
             has_deadlines: false,
+            has_forger: false,
             has_pools: false,
             has_transactions: false,
             bucket: None,
@@ -749,6 +753,7 @@ impl Plan {
             kafka: None,
             is_secured: false,
             has_deadlines: false,
+            has_forger: false,
             has_pools: false,
             has_transactions: false,
             bucket: None,

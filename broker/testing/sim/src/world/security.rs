@@ -17,12 +17,11 @@ use crate::workload::Role;
 /// Longest time that the driver takes to check a password, ns.
 const VERIFY_NANOS: u64 = 40_000_000;
 
-/// The settings of one life of a broker.
-pub fn security_config(seed: u64) -> SecurityConfig {
-    SecurityConfig { secret: secret_of(seed), accepts_tokens: false, ..security() }
+pub fn security_config() -> SecurityConfig {
+    SecurityConfig { accepts_tokens: false, ..security() }
 }
 
-fn secret_of(number: u64) -> Secret {
+pub fn secret_of(number: u64) -> Secret {
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&number.to_le_bytes());
     Secret::new(bytes)

@@ -6,13 +6,13 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use corelog_log::Item;
 use corelog_protocol::batch::{BatchView, Record};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::Offset;
 
 use super::Inspection;
+use super::lane::{StoredEntry, ValidSegment};
 use crate::StartError;
 use crate::config::ConfigError;
 
@@ -59,22 +59,27 @@ pub fn export(
         if is_of_topic && segment.is_damaged() {
             problems.push(format!("{} is damaged or missing.", segment.path.display()));
         }
-        let Some((header, void_from)) = segment.valid.filter(|_| is_of_topic) else { continue };
+        let Some(valid) = segment.valid.filter(|_| is_of_topic) else { continue };
+        let ValidSegment { header, void_from, durable_end } = valid;
         let starts = &inspection.lanes[&header.lane].log_starts;
         let start_of =
             |entry: &EntryHeader| starts.get(&entry.partition).copied().unwrap_or_default();
         // The walk shows only the head of each batch.
         let mut batches = Vec::new();
-        let walked = segment.walk(&header, &mut |item| {
-            if let Item::Entry { header: entry, position, body: Some(_) } = item
-                && entry.kind == EntryKind::Batch
-                && entry.next_lsn() <= void_from
-                && entry.next_offset() > start_of(&entry)
-                && let Some(partition) = topic.index_of(entry.partition)
-            {
-                batches.push((partition, entry, position + ENTRY_HEADER_BYTES as u64));
-            }
-        });
+        let walked = segment.walk(
+            &header,
+            durable_end,
+            |&StoredEntry { header: entry, position, .. }| {
+                if entry.kind == EntryKind::Batch
+                    && entry.next_lsn() <= void_from
+                    && entry.next_offset() > start_of(&entry)
+                    && let Some(partition) = topic.index_of(entry.partition)
+                {
+                    batches.push((partition, entry, position + ENTRY_HEADER_BYTES as u64));
+                }
+            },
+        );
+        batches.sort_by_key(|(_, _, position)| *position);
         // A file that cannot be read to its end is among the damaged ones.
         let (_, Ok(file)) = (walked, File::open(&segment.path)) else { continue };
         for (partition, entry, position) in batches {

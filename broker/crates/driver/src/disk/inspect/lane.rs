@@ -32,8 +32,26 @@ pub struct Segment {
     pub file_bytes: u64,
     pub live_bytes: u64,
     pub condition: Condition,
-    /// For a part of the log: its header, and the LSN from which on its entries are void.
-    pub valid: Option<(SegmentHeader, Lsn)>,
+    /// `None` if the file is no part of the log.
+    pub valid: Option<ValidSegment>,
+}
+
+/// A segment's header, and what the later segments say about its entries.
+#[derive(Clone, Copy, Debug)]
+pub struct ValidSegment {
+    pub header: SegmentHeader,
+    /// Its entries from this LSN on were truncated.
+    pub void_from: Lsn,
+    /// Its entries below this LSN were durable.
+    pub durable_end: Lsn,
+}
+
+/// An intact entry. Of a batch, `body` has only the beginning.
+#[derive(Debug)]
+pub struct StoredEntry {
+    pub header: EntryHeader,
+    pub position: u64,
+    pub body: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -52,17 +70,53 @@ impl Segment {
         Self { path, file_bytes, live_bytes: 0, condition, valid: None }
     }
 
-    /// Reads the file, and passes its entries with their bodies and its commits to `visit`.
-    pub fn walk(&self, header: &SegmentHeader, visit: &mut impl FnMut(Item<'_>)) -> io::Result<()> {
+    /// Reads the file, passes its intact entries to `visit`, and returns its commits. `durable_end`: as far as the
+    /// later segments attest it.
+    ///
+    /// A torn commit can have old record values in place of its entries (I34). So the entries of a commit whose digest
+    /// cannot be verified come last, and only if the commit turns out to have been durable.
+    pub fn walk(
+        &self,
+        header: &SegmentHeader,
+        durable_end: Lsn,
+        mut visit: impl FnMut(&StoredEntry),
+    ) -> io::Result<Vec<WalkedCommit>> {
+        let mut commits = Vec::new();
+        let mut entries = Vec::new();
+        let mut unverified = Vec::new();
+        let mut on_item = |item: Item<'_>| match item {
+            Item::Entry { header, position, body: Some(body) } => {
+                entries.push(StoredEntry { header, position, body: body.to_vec() });
+            }
+            Item::End(commit) => {
+                if commit.bound {
+                    entries.drain(..).for_each(|entry| visit(&entry));
+                } else if commit.has_foreign_entries() {
+                    entries.clear();
+                } else {
+                    unverified.push((commit.end_lsn, std::mem::take(&mut entries)));
+                }
+                commits.push(commit);
+            }
+            Item::Commit { .. } | Item::Entry { body: None, .. } => {}
+        };
+
         let file = File::open(&self.path)?;
         let mut walker = Walker::new(header.lane, header.nonce, self.file_bytes, None, true);
         let mut piece = Vec::new();
         while let Some(position) = walker.wants() {
             piece.resize(PIECE_BYTES.min(self.file_bytes - position) as usize, 0);
             file.read_exact_at(&mut piece, position)?;
-            walker.feed(position, &piece, visit);
+            walker.feed(position, &piece, &mut on_item);
         }
-        Ok(())
+
+        let attested = commits.iter().map(|commit| commit.durable_end).fold(durable_end, Lsn::max);
+        for (end_lsn, entries) in unverified {
+            if end_lsn <= attested {
+                entries.iter().for_each(&mut visit);
+            }
+        }
+        Ok(commits)
     }
 
     pub fn is_damaged(&self) -> bool {
@@ -126,7 +180,11 @@ impl Lane {
                 if manifest.newest_sequence() == Some(header.sequence) {
                     lane.durable_end = lane.durable_end.max(manifest.durable_end);
                 }
-                segment.valid = Some((header, lane.superseded_from));
+                segment.valid = Some(ValidSegment {
+                    header,
+                    void_from: lane.superseded_from,
+                    durable_end: lane.durable_end,
+                });
                 let walked = lane.walk(&mut segment, &header, metadata);
                 segment.condition =
                     walked.unwrap_or_else(|error| Condition::Damaged(error.to_string()));
@@ -157,24 +215,26 @@ impl Lane {
         header: &SegmentHeader,
         metadata: &State,
     ) -> io::Result<Condition> {
-        let (mut commits, mut batches) = (Vec::new(), Vec::new());
-        segment.walk(header, &mut |item| match item {
-            Item::Entry { header, body: Some(body), .. }
-                if header.next_lsn() <= self.superseded_from =>
-            {
-                if !header.is_local() {
-                    let end = Position { epoch: header.epoch, end: header.next_lsn() };
-                    self.position = self.position.max(end);
-                }
-                match header.kind {
-                    EntryKind::Batch => batches
-                        .push((header, BatchHeader::decode(body).map_or(0, |it| it.record_count))),
-                    _ => self.on_state_entry(&header, body),
-                }
+        let mut batches = Vec::new();
+        let mut commits = segment.walk(header, self.durable_end, |entry| {
+            let StoredEntry { header, body, .. } = entry;
+            if header.next_lsn() > self.superseded_from {
+                return;
             }
-            Item::End(commit) if commit.first_lsn < self.superseded_from => commits.push(commit),
-            _ => {}
+            if !header.is_local() {
+                let end = Position { epoch: header.epoch, end: header.next_lsn() };
+                self.position = self.position.max(end);
+            }
+            match header.kind {
+                EntryKind::Batch => {
+                    let records = BatchHeader::decode(body).map_or(0, |batch| batch.record_count);
+                    batches.push((*header, records));
+                }
+                _ => self.on_state_entry(header, body),
+            }
         })?;
+        commits.retain(|commit| commit.first_lsn < self.superseded_from);
+
         for (batch, records) in batches {
             let start = self.log_starts.get(&batch.partition).copied().unwrap_or_default();
             let (usage, bytes) =
@@ -321,4 +381,68 @@ fn read_header(file: &File) -> Option<SegmentHeader> {
     let mut blocks = [0; COMMITS_START as usize];
     file.read_exact_at(&mut blocks, 0).ok()?;
     SegmentHeader::decode_blocks(&blocks).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_log::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+    use corelog_protocol::checksum::crc32c;
+    use corelog_protocol::entry::GAP_BODY;
+    use corelog_protocol::ids::{ClusterId, Incarnation};
+
+    use super::*;
+
+    #[test]
+    fn old_value_in_a_torn_commit_is_not_reported_as_an_entry() {
+        let header = SegmentHeader {
+            lane: LaneId(1),
+            cluster: ClusterId(1),
+            incarnation: Incarnation(1),
+            sequence: 0,
+            nonce: 77,
+            supersedes: None,
+            is_from_snapshot: false,
+            durable_end: Lsn(0),
+            epoch: Epoch(1),
+            unreplaced: None,
+            file_bytes: 2 * COMMITS_START,
+            replaces_through: None,
+            rewrites: 0,
+        };
+        let entry = |lsn: u64, epoch: u64| {
+            let header = EntryHeader::gap(header.lane, Epoch(epoch), Lsn(lsn)..Lsn(lsn + 1));
+            [&header.encode()[..], &GAP_BODY, &[0; 4]].concat()
+        };
+        let (first, second) = (entry(0, 1), entry(1, 1));
+        let commit = CommitHeader {
+            nonce: header.nonce,
+            number: 0,
+            position: COMMITS_START,
+            length: (COMMIT_HEADER_BYTES + first.len() + second.len()) as u32,
+            entry_count: 2,
+            lsn_count: 2,
+            first_lsn: Lsn(0),
+            durable_end: Lsn(0),
+            entries_digest: crc32c(&[&first[4..8], &second[4..8]].concat()),
+        };
+
+        let epochs_with = |stored_second: &[u8], durable_end: u64| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let bytes = [&commit.encode()[..], &first, stored_second].concat();
+            file.as_file().set_len(header.file_bytes).unwrap();
+            file.as_file().write_all_at(&bytes, COMMITS_START).unwrap();
+
+            let segment = Segment::new(file.path().into(), header.file_bytes, Condition::Intact);
+            let mut epochs = Vec::new();
+            segment
+                .walk(&header, Lsn(durable_end), |entry| epochs.push(entry.header.epoch.0))
+                .unwrap();
+            epochs
+        };
+        assert_eq!(epochs_with(&second, 0), [1, 1]);
+        assert_eq!(epochs_with(&[], 2), [1], "a durable commit keeps its intact entries");
+        for (stored_second, durable_end) in [(vec![], 0), (entry(1, 99), 0), (entry(1, 99), 2)] {
+            assert_eq!(epochs_with(&stored_second, durable_end), [0_u64; 0]);
+        }
+    }
 }

@@ -17,6 +17,7 @@ use corelog_log::{
 };
 use corelog_protocol::entry::{Entries, EntryHeader, EntryKind};
 use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::secret::Secret;
 use corelog_restore::{HeapMemory, NewBatch};
 
 use crate::broker::random_u128;
@@ -50,7 +51,11 @@ impl OfflineLog {
     /// Recovers the log. It removes no record while it is open.
     pub fn open(directory: &Path, config: LogConfig, wall: Wall) -> Result<Self, OfflineError> {
         let mut own = Self {
-            log: Log::new(config, Random::new(random_u128() as u64)),
+            log: Log::new(
+                config,
+                Random::new(random_u128() as u64),
+                Secret::new(corelog_keys::random_bytes()),
+            ),
             now: Now { monotonic: Monotonic(0), wall },
             memory: HeapMemory::default(),
             orders: VecDeque::new(),

@@ -42,7 +42,7 @@ impl Lane {
         context.follower_reads.clear();
         context.repair.forget_reads();
         let random = Random::new(cx.random.next_u64());
-        self.log = Log::new(self.log.config().clone(), random);
+        self.log = Log::new(self.log.config().clone(), random, cx.config.secret.clone());
         self.state = LaneState::Recovering;
         self.is_recovered = false;
         self.open_partitions(cx);

@@ -58,8 +58,8 @@ struct RepairRead {
     read: ReadId,
     to: BrokerId,
     lsn: Lsn,
-    /// The entry was already known to be unreadable here.
-    was_unreadable: bool,
+    /// If the read fails, the other replica is told that the entry is missing here too.
+    is_miss_final: bool,
 }
 
 impl Repair {
@@ -259,6 +259,10 @@ impl Lane {
         had_it: bool,
         header: Option<EntryHeader>,
     ) {
+        if let Some(header) = header.filter(|header| header.lsn == lsn) {
+            self.log.offer_missing_header(&mut cx.io(), &header);
+        }
+
         let received_at = cx.now.monotonic;
         let others = self.other_replicas(cx);
         let missing = self.repair().and_then(|repair| repair.missing.as_mut());
@@ -291,14 +295,19 @@ impl Lane {
             None => {}
         }
 
-        // An entry that is known to be unreadable is read once more, since its own repair may not have started yet.
-        let was_unreadable = self.log.corruption_at(lsn).is_some();
+        // A damaged header hides the rest of its commit, so an unreadable entry may reappear when this log has repaired
+        // an earlier one. No miss is reported until then. Replicas wait only for lower LSNs, and so never for each other.
+        let is_miss_final = match self.log.corruption_at(lsn) {
+            None => false,
+            Some(false) => true,
+            Some(true) => self.log.missing_entry().is_some_and(|(needed, _)| needed > lsn),
+        };
         let mut pieces = Vec::new();
-        match self.log.read_entry(&mut cx.io(), lsn, &mut pieces) {
+        match self.log.read_lane(&mut cx.io(), lsn, 1, &mut pieces) {
             LaneRead::Ready { .. } => self.send_repair_pieces(cx, links, to, lsn, pieces),
             LaneRead::Waiting(read) => {
                 if let Some(repair) = self.repair() {
-                    repair.reads.push(RepairRead { read, to, lsn, was_unreadable });
+                    repair.reads.push(RepairRead { read, to, lsn, is_miss_final });
                 }
             }
             // This log ends below the entry, and no repair will extend it.
@@ -324,9 +333,9 @@ impl Lane {
             let at = repair.reads.iter().position(|pending| pending.read == read)?;
             Some(repair.reads.swap_remove(at))
         });
-        let Some(RepairRead { to, lsn, was_unreadable, .. }) = found else { return Some(pieces) };
+        let Some(RepairRead { to, lsn, is_miss_final, .. }) = found else { return Some(pieces) };
         match answer {
-            LaneRead::Unreadable { lsn: unreadable, .. } if unreadable == lsn && was_unreadable => {
+            LaneRead::Unreadable { lsn: unreadable, .. } if unreadable == lsn && is_miss_final => {
                 self.send_repair_miss(cx, links, to, lsn, true, None);
             }
             _ => self.send_repair_pieces(cx, links, to, lsn, pieces),

@@ -341,8 +341,7 @@ impl<'a> Authenticator<'a> {
         let first = ClientFirst::parse(message).map_err(Failure::wrong)?;
         let (broker, shard) =
             (self.config.broker.0.to_le_bytes(), self.config.shard.0.to_le_bytes());
-        let random =
-            self.security.secret.derive(&[b"nonce", &broker, &shard, &nonce.to_le_bytes()]);
+        let random = self.config.secret.derive(&[b"nonce", &broker, &shard, &nonce.to_le_bytes()]);
         // The current and the previous password share their salt.
         let candidates = self.candidates(mechanism, first.user());
         let verifier =

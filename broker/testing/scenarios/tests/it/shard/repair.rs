@@ -2,6 +2,7 @@
 //! loses only its own offsets.
 
 use corelog_base::io::time::Nanos;
+use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::{Durability, ErrorCode};
@@ -136,6 +137,38 @@ fn different_corrupt_entries_on_each_replica_are_all_repaired() {
             cluster.pass(Nanos::from_secs(8));
         }
     }
+}
+
+/// On two replicas, a destroyed header hides the second entry of a commit. The third replica has only the first one.
+#[test]
+fn entry_behind_a_destroyed_header_is_not_given_up_before_that_header_is_repaired() {
+    let (mut cluster, partition) = filled(2, 0);
+    let at = leader(&mut cluster, partition);
+    let client = cluster.world(at).client(0);
+    let frames = [2, 3]
+        .map(|value| produce(partition, Durability::QuorumDurable, value, &batch(&text(value), 1)));
+    cluster.world(at).send(client, &frames.concat());
+    cluster.pass(Nanos::from_secs(1));
+    fill(&mut cluster, partition, 4..60);
+    cluster.pass(Nanos::from_secs(1));
+
+    corrupt(&mut cluster, at, 3);
+    for other in (0..3).filter(|other| *other != at) {
+        let needle = name(2);
+        for file in cluster.world(other).files.values_mut() {
+            let Some(value) = file.windows(needle.len()).position(|it| it == needle.as_bytes())
+            else {
+                continue;
+            };
+            let header = (0..value).rev().find(|at| EntryHeader::decode(&file[*at..]).is_ok());
+            file[header.unwrap()..][..40].fill(0);
+        }
+    }
+
+    // The leader's reader meets the damage first. The other replicas learn of theirs from its requests.
+    cluster.call(at, &fetch_of(&[(partition, 3)], 0, 0), Nanos::from_secs(5));
+    cluster.pass(Nanos::from_secs(10));
+    check(&mut cluster, partition, 60, &[]);
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod claims;
 mod compaction;
 mod deletion;
 mod every_object;
+mod forgery;
 mod last_copy;
 mod outage;
 mod planted;

@@ -233,7 +233,8 @@ fn unknown_user_looks_like_a_wrong_password_on_every_broker() {
 
     // Another process has another secret of its own, but the same cluster key.
     let mut other = World::with(1, |config| {
-        config.security = Some(SecurityConfig { secret: Secret::new([9; 32]), ..security() });
+        config.security = Some(security());
+        config.secret = Secret::new([9; 32]);
     });
     assert_eq!(salt_of(&unknown), salt_of(&transcript(&mut other, "shoe").0));
 
