@@ -383,6 +383,7 @@ impl Config {
         }
         within!(log.segment_bytes, SEGMENT_BYTES_MIN as u64, SEGMENT_BYTES_MAX as u64);
         within!(log.scrub_bytes_per_second, 0, 1 << 30);
+        within!(log.scrub_interval_ms, 0, 365 * 24 * 60 * 60 * 1_000);
         within!(log.lanes_per_shard, 0, u64::from(LANES_PER_SHARD_MAX));
         within!(log.lanes_per_shard_max, 1, u64::from(LANES_PER_SHARD_MAX));
         within!(log.commits_in_flight, 1, COMMITS_IN_FLIGHT_MAX as u64);

@@ -19,8 +19,10 @@ const MAGIC: u64 = u64::from_le_bytes(*b"CRLGMNFT");
 const VERSION: u32 = 1;
 const RANGES_START: usize = 80;
 const RANGE_BYTES: usize = 16;
+/// Release 0.5.0 writes zeros here, and ignores the field.
+const SCRUB_POSITION_AT: usize = 496;
 const CRC_COVERED_BYTES: usize = 508;
-const RANGES_MAX: usize = (CRC_COVERED_BYTES - RANGES_START) / RANGE_BYTES;
+const RANGES_MAX: usize = (SCRUB_POSITION_AT - RANGES_START) / RANGE_BYTES;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Manifest {
@@ -36,6 +38,8 @@ pub struct Manifest {
     pub first_lsn: Lsn,
     /// Sum of the listed segments' counts of rewrites. Only an old copy of a segment makes that sum fall.
     pub rewrites: u64,
+    /// LSN of the next entry that the scrub reads. `None` between two passes.
+    pub scrub_position: Option<Lsn>,
     /// Sequences of the segments that must exist, ascending. A rewritten segment stands for all that it replaces.
     segments: Vec<RangeInclusive<u64>>,
 }
@@ -110,6 +114,8 @@ impl Manifest {
             put(block, at, &range.start().to_le_bytes());
             put(block, at + 8, &range.end().to_le_bytes());
         }
+        let scrub_position = self.scrub_position.map_or(0, |lsn| lsn.0 + 1);
+        put(block, SCRUB_POSITION_AT, &scrub_position.to_le_bytes());
         let crc = crc32c(&block[..CRC_COVERED_BYTES]);
         put(block, CRC_COVERED_BYTES, &crc.to_le_bytes());
     }
@@ -137,6 +143,7 @@ impl Manifest {
             lost_end: Lsn(number_at(48)?),
             first_lsn: Lsn(number_at(64)?),
             rewrites: u64_at(block, 72),
+            scrub_position: number_at(SCRUB_POSITION_AT)?.checked_sub(1).map(Lsn),
             segments: segments.collect::<Option<_>>()?,
         })
     }

@@ -24,6 +24,8 @@ pub struct EntrySelection {
 pub enum Scope {
     /// The reader wants the entries.
     Entries,
+    /// The scrub only wants their checksums verified. Its reads are counted apart from all others.
+    Scrub,
     /// Only the checkpoint in front of the first entry is wanted: the snapshot of the lane.
     Snapshot,
 }

@@ -27,6 +27,12 @@ use crate::state::clock::corrected_time;
 use crate::step::{LaneRead, Located, LogEvent, Lookup, Purpose, Read, ReadId};
 use crate::store::segment::SealedSegment;
 
+impl Target {
+    fn is_scrub(&self) -> bool {
+        matches!(self, Self::Lane(selection) if selection.scope() == Scope::Scrub)
+    }
+}
+
 impl Reads {
     /// Starts a read from the disk, with a first piece of `piece_bytes`. `None` if too many reads wait already.
     pub(super) fn start(
@@ -36,7 +42,10 @@ impl Reads {
         target: Target,
         piece_bytes: u64,
     ) -> Option<ReadId> {
-        let id = self.admit(cx, segment)?;
+        let id = match target.is_scrub() {
+            true => self.has_room(cx, segment).then(|| self.next_id())?,
+            false => self.admit(cx, segment)?,
+        };
         self.start_walk(cx, id, segment, target, piece_bytes);
         Some(id)
     }
@@ -186,7 +195,11 @@ impl Reads {
         }
         let (file, slot) = (job.segment.file, job.part.slot);
         job.part = FilePart { slot, position, bytes };
-        cx.common.counters.reads_cold_bytes += bytes;
+        if job.target.is_scrub() {
+            cx.common.counters.scrub_bytes += bytes;
+        } else {
+            cx.common.counters.reads_cold_bytes += bytes;
+        }
         let order = DiskOrder::Read { file, position, slot, len: bytes as u32 };
         cx.common.order(cx.io, Purpose::Read(job.id), order);
     }
@@ -265,7 +278,7 @@ impl Reads {
         let has_more_points = sealed.is_some_and(|sealed| sealed.index.is_none())
             && matches!(job.index_search, IndexSearch::LanePage);
         let is_hidden = job.cursor.next_lsn() < lsn;
-        if has_more_points && is_hidden {
+        if has_more_points && is_hidden && !job.target.is_scrub() {
             job.index_search = IndexSearch::AllPages { next_page: 0, best: None };
             job.needs_index = true;
             self.begin(cx, at);

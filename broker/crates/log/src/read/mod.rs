@@ -191,17 +191,19 @@ impl Reads {
 
     /// Returns the id for a new read of this segment. `None` if that read must wait until other reads end.
     fn admit(&mut self, cx: &mut ReadContext<'_, '_>, segment: ReadableSegment) -> Option<ReadId> {
+        self.has_room(cx, segment).then(|| self.issue_id(cx))
+    }
+
+    fn has_room(&mut self, cx: &ReadContext<'_, '_>, segment: ReadableSegment) -> bool {
         let config = &cx.common.config;
         let of_walks =
             self.jobs.iter().filter(|job| job.needs_index).map(|job| job.part.bytes as usize);
         let page_bytes: usize = self.gathers.iter().map(Gather::page_bytes).chain(of_walks).sum();
         let is_full = self.count() >= reads_max(config) || page_bytes > config.read_bytes_max;
         // A segment is *held back* while it waits to be replaced, which needs all its reads to end.
-        if is_full || self.is_held_back(cx, segment) {
-            self.has_refused = true;
-            return None;
-        }
-        Some(self.issue_id(cx))
+        let is_refused = is_full || self.is_held_back(cx, segment);
+        self.has_refused |= is_refused;
+        !is_refused
     }
 
     fn is_held_back(&self, cx: &ReadContext<'_, '_>, segment: ReadableSegment) -> bool {
@@ -210,8 +212,12 @@ impl Reads {
     }
 
     fn issue_id(&mut self, cx: &mut ReadContext<'_, '_>) -> ReadId {
-        self.issued += 1;
         cx.common.counters.reads_cold += 1;
+        self.next_id()
+    }
+
+    fn next_id(&mut self) -> ReadId {
+        self.issued += 1;
         ReadId(self.issued)
     }
 

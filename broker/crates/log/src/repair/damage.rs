@@ -54,7 +54,9 @@ enum GapState {
 }
 
 impl Damage {
-    pub fn on_recovered(&mut self, gap: Option<Gap>) {
+    /// `scrub_position`: how far the scrub's pass had come, according to the manifest.
+    pub fn on_recovered(&mut self, gap: Option<Gap>, scrub_position: Option<Lsn>) {
+        self.scrub.resume_at(scrub_position);
         self.gap = gap.map_or(GapState::None, GapState::Missing);
     }
 
@@ -133,12 +135,13 @@ impl Damage {
     /// Orders the next read of the scrub, whose deadline has come.
     pub fn advance_scrub(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_>) {
         let now = cx.io.now.monotonic;
-        let Some(from) = self.scrub.next_read(cx.segments, cx.tail, now) else { return };
-        let read = match reads.read_lane_from_disk(cx, from, SCRUB_READ_BYTES, Scope::Entries) {
+        let Some(from) = self.scrub.next_read(cx.common, cx.segments, cx.tail, now) else { return };
+        let bytes_before = cx.common.counters.scrub_bytes;
+        let read = match reads.read_lane_from_disk(cx, from, SCRUB_READ_BYTES, Scope::Scrub) {
             LaneRead::Waiting(read) => Some(read),
             _ => None,
         };
-        self.scrub.on_ordered(read, now);
+        self.scrub.on_ordered(read, from, bytes_before, now);
     }
 
     pub fn on_scrub_read(

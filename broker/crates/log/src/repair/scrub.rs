@@ -1,12 +1,20 @@
 //! The scrub reads all sealed segments slowly, again and again, and compares every entry with its checksum. Otherwise
-//! data that is never read could be corrupt unnoticed until the other copies are corrupt too. The active segment is left
-//! out, unless a reader has met damage in it, since the next recovery reads it anyway.
+//! data that is never read could be corrupt unnoticed until the other replicas are corrupt too. The active segment is
+//! left out, since the next recovery reads it anyway.
 //!
-//! It reads as a follower would, releases the memory at once, and keeps to the configured speed. A corrupt entry is
-//! reported like any other ([`crate::Log::readable_end`], [`crate::LogEvent::Damaged`]).
+//! It reads as a follower would, and releases the memory at once. A corrupt entry is reported like any other
+//! ([`crate::Log::readable_end`], [`crate::LogEvent::Damaged`]). The manifest stores how far the pass has come.
 //!
-//! The same reads also do a *search*. A consumer's read only learns that a segment is damaged, but
-//! a repair needs the LSN. The scrub then jumps to that segment, and reads it at full speed.
+//! A pass takes the segments from the newest to the oldest. In the other direction it would never end in a log that is
+//! written faster than it is scrubbed, and would never return to the old segments of long-lived topics.
+//!
+//! Every log spreads its own bytes evenly over the duration of a pass, which depends only on the disk. So all logs on
+//! a disk together keep to its rate limit, whichever shards they belong to, and need no coordination.
+//!
+//! The same reads also do a *search*. A consumer's read only learns that a segment is damaged, but a repair needs the
+//! LSN. The scrub then interrupts its pass, and reads that segment at full speed.
+
+use std::ops::Range;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
@@ -17,36 +25,57 @@ use crate::store::segments::Segments;
 
 /// Bytes per read.
 pub const SCRUB_READ_BYTES: u32 = 256 << 10;
-/// Pause after all segments have been read.
+/// Shortest pause between two passes.
 const REST: Nanos = Nanos::from_secs(60);
-/// Pause if too many other reads wait for the disk.
+/// Pause if too many other reads wait for the disk, or a read has failed.
 const BUSY_PAUSE: Nanos = Nanos::from_millis(100);
+/// A small log pauses for days after one read. It may grow meanwhile, so the pause is computed again this often.
+const RECOMPUTE_AFTER: Nanos = Nanos::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct Scrub {
-    /// LSN of the next entry to read.
-    next: Lsn,
-    /// Time of the next read.
-    due: Monotonic,
-    reading: Option<ReadInFlight>,
-    /// A reader has met damage in a segment that ends at this LSN. Up to there the scrub makes no pauses and runs even
-    /// if it is disabled, to find the corrupt entry.
-    damage_search_end: Option<Lsn>,
+    /// LSN of the next entry that the pass reads. `None` between two passes.
+    next: Option<Lsn>,
+    /// The pass's latest read, which determines the pause before the next one.
+    last_read: Option<CompletedRead>,
+    /// The entries that a search still has to read. It makes no pauses, and runs even if the scrub is disabled.
+    search: Option<Range<Lsn>>,
     /// Sequence of the segment that was searched last.
     searched: Option<u64>,
+    /// When [`Self::next_read`] has something to decide.
+    due: Monotonic,
+    reading: Option<ReadInFlight>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct CompletedRead {
+    at: Monotonic,
+    /// Includes the padding of commits, which can be many times their entries.
+    disk_bytes: u64,
 }
 
 #[derive(Debug)]
 struct ReadInFlight {
     id: ReadId,
-    /// A search has begun elsewhere since, so this read must not move the scrub's position.
-    is_superseded: bool,
+    from: Lsn,
+    /// The scrub's counter of bytes before this read.
+    bytes_before: u64,
 }
 
 impl Scrub {
+    /// Continues the pass that an earlier process has stored.
+    pub fn resume_at(&mut self, next: Option<Lsn>) {
+        self.next = next;
+    }
+
+    /// LSN of the next entry that the pass reads. `None` between two passes.
+    pub fn position(&self) -> Option<Lsn> {
+        self.next
+    }
+
     /// True while the log searches for a corrupt entry that a reader has met.
     pub fn is_searching(&self) -> bool {
-        self.damage_search_end.is_some()
+        self.search.is_some()
     }
 
     /// Searches a segment, which has the entries from `first` up to `end`, for a corrupt entry.
@@ -54,11 +83,7 @@ impl Scrub {
         // A segment in which the last search found nothing is not searched again at once.
         if self.searched != Some(sequence) {
             self.searched = Some(sequence);
-            self.next = first;
-            if let Some(read) = &mut self.reading {
-                read.is_superseded = true;
-            }
-            self.damage_search_end = Some(end);
+            self.search = Some(first..end);
             self.due = Monotonic(0);
         }
     }
@@ -68,39 +93,93 @@ impl Scrub {
         self.searched = None;
     }
 
-    /// Time of the next read, if there will be one.
+    /// When [`Self::next_read`] is due, if ever.
     pub fn deadline(&self, common: &Common, segments: &Segments) -> Option<Monotonic> {
         let is_on = common.config.scrub_bytes_per_second > 0 && !segments.sealed().is_empty();
         let reads_on = self.reading.is_none() && (is_on || self.is_searching());
         reads_on.then_some(self.due)
     }
 
-    /// The LSN from which to read now. `None`: all segments have been read, and the scrub rests.
-    pub fn next_read(&mut self, segments: &Segments, tail: &Tail, now: Monotonic) -> Option<Lsn> {
-        // The next entry may have been dropped meanwhile. The scrub goes on with the next segment
-        // then.
-        let next = self.next;
-        let mut sealed = segments.sealed_with_entries();
-        let sealed = sealed.find(|sealed| sealed.end_lsn.min(tail.durable_end) > next);
-        // Only a search goes on into the durable part of the active segment.
-        let searches = self.damage_search_end.is_some_and(|end| end > next);
-        let active = segments.active_first_lsn().filter(|_| searches && next < tail.durable_end);
-        if let Some(first_lsn) = sealed.map(|sealed| sealed.first_lsn).or(active) {
-            self.next = next.max(first_lsn);
-            return Some(self.next);
+    /// The LSN from which to read now. `None` during a pause.
+    pub fn next_read(
+        &mut self,
+        common: &mut Common,
+        segments: &Segments,
+        tail: &Tail,
+        now: Monotonic,
+    ) -> Option<Lsn> {
+        if let Some(search) = self.search.take() {
+            // Only a search goes on into the durable part of the active segment.
+            let in_active = segments.active_first_lsn().map(|first| first.max(search.start));
+            let from = next_sealed_entry(segments, tail, search.start).or(in_active);
+            self.search = from.map(|from| from..search.end).filter(|rest| !rest.is_empty());
+            if let Some(rest) = &self.search {
+                return Some(rest.start);
+            }
+        }
+        if common.config.scrub_bytes_per_second == 0 {
+            return None;
         }
 
-        // The end is reached. The next round begins at the oldest segment.
-        let oldest = segments.sealed_with_entries().next();
-        self.next = oldest.map_or(Lsn(0), |oldest| oldest.first_lsn);
-        self.damage_search_end = None;
-        self.due = now + REST;
-        None
+        if let Some(CompletedRead { at, disk_bytes }) = self.last_read {
+            let pause_end = at + pause_after(disk_bytes, common, segments);
+            if now < pause_end {
+                self.due = pause_end.min(now + RECOMPUTE_AFTER);
+                return None;
+            }
+        }
+
+        // The pass goes on with the segment that has its position, or else with the next older one.
+        let position = self.next.unwrap_or(Lsn(u64::MAX));
+        let durable =
+            segments.sealed_with_entries().filter(|sealed| sealed.end_lsn <= tail.durable_end);
+        let sealed = durable.take_while(|sealed| sealed.first_lsn <= position).last();
+        let next = sealed
+            .map(|sealed| if position < sealed.end_lsn { position } else { sealed.first_lsn });
+
+        // Without such a segment, retention has caught up with the pass.
+        if next.is_none() {
+            self.end_pass(common, now);
+        }
+        self.next = next;
+        next
     }
 
-    /// The next read was ordered. `None`: too many other reads wait.
-    pub fn on_ordered(&mut self, read: Option<ReadId>, now: Monotonic) {
-        self.reading = read.map(|id| ReadInFlight { id, is_superseded: false });
+    /// Moves the pass behind the entries that were read.
+    fn advance_pass(
+        &mut self,
+        common: &mut Common,
+        segments: &Segments,
+        read: Range<Lsn>,
+        now: Monotonic,
+    ) {
+        let own = segments.sealed_with(read.start);
+        if own.is_none_or(|own| read.end < own.end_lsn) {
+            self.next = Some(read.end);
+            return;
+        }
+
+        let older = segments.sealed_with_entries().take_while(|older| older.end_lsn <= read.start);
+        match older.last() {
+            Some(older) => self.next = Some(older.first_lsn),
+            None => self.end_pass(common, now),
+        }
+    }
+
+    fn end_pass(&mut self, common: &mut Common, now: Monotonic) {
+        common.counters.scrub_passes += u64::from(self.next.take().is_some());
+        self.due = now + REST;
+    }
+
+    /// The read from this LSN on was ordered. `None`: too many other reads wait.
+    pub fn on_ordered(
+        &mut self,
+        read: Option<ReadId>,
+        from: Lsn,
+        bytes_before: u64,
+        now: Monotonic,
+    ) {
+        self.reading = read.map(|id| ReadInFlight { id, from, bytes_before });
         if read.is_none() {
             self.due = now + BUSY_PAUSE;
         }
@@ -110,7 +189,7 @@ impl Scrub {
         self.reading.as_ref().is_some_and(|reading| reading.id == read)
     }
 
-    /// The read is done. Plans the next one.
+    /// The read is done.
     pub fn on_read(
         &mut self,
         common: &mut Common,
@@ -118,8 +197,9 @@ impl Scrub {
         answer: LaneRead,
         now: Monotonic,
     ) {
-        let (next, bytes) = match answer {
-            LaneRead::Ready { end, bytes } => (end.max(self.next.next()), bytes),
+        let Some(ReadInFlight { from, bytes_before, .. }) = self.reading.take() else { return };
+        let next = match answer {
+            LaneRead::Ready { end, .. } => end.max(from.next()),
             LaneRead::Unreadable { lsn, .. } => {
                 common.counters.scrub_corrupt_entries += 1;
                 // Skip the rest of a segment that the cleaner has rewritten. It has gap entries,
@@ -127,29 +207,48 @@ impl Scrub {
                 // checks the rest of the segment.
                 let rewritten =
                     segments.sealed_with(lsn).filter(|sealed| sealed.replaces_through.is_some());
-                (
-                    rewritten.map_or(lsn.max(self.next).next(), |sealed| sealed.end_lsn),
-                    SCRUB_READ_BYTES,
-                )
+                rewritten.map_or(lsn.max(from).next(), |sealed| sealed.end_lsn)
             }
-            // The read is repeated after the usual pause.
-            _ => (self.next, SCRUB_READ_BYTES),
+            _ => from,
         };
+        self.due = if next == from { now + BUSY_PAUSE } else { now };
 
-        if self.reading.take().is_some_and(|read| !read.is_superseded) {
-            self.next = next;
+        // A search may have begun since the read was ordered, so the read counts for whatever waits at its LSN.
+        if let Some(search) = self.search.as_mut().filter(|search| search.start == from) {
+            search.start = next;
+            self.search.take_if(|search| search.is_empty());
+        } else if self.next == Some(from) {
+            self.advance_pass(common, segments, from..next, now);
+            let disk_bytes = common.counters.scrub_bytes - bytes_before;
+            self.last_read = Some(CompletedRead { at: now, disk_bytes });
+            if self.is_searching() {
+                self.due = now;
+            }
         }
-        common.counters.scrub_bytes += u64::from(bytes);
-        if self.damage_search_end.is_some_and(|end| self.next >= end) {
-            self.damage_search_end = None;
-        }
-
-        // The pause is the time that these bytes may take at the configured speed.
-        let rate = match self.damage_search_end {
-            Some(_) => u64::MAX,
-            None => common.config.scrub_bytes_per_second.max(1),
-        };
-        let pause = u64::from(bytes).saturating_mul(1_000_000_000) / rate;
-        self.due = now + Nanos(pause);
     }
+}
+
+/// The first durable entry of a sealed segment from this LSN on. Earlier segments may have been dropped.
+fn next_sealed_entry(segments: &Segments, tail: &Tail, from: Lsn) -> Option<Lsn> {
+    let mut sealed = segments.sealed_with_entries();
+    let sealed = sealed.find(|sealed| sealed.end_lsn.min(tail.durable_end) > from)?;
+    Some(sealed.first_lsn.max(from))
+}
+
+/// The part of a pass's duration that belongs to a read of this size.
+fn pause_after(read_bytes: u64, common: &Common, segments: &Segments) -> Nanos {
+    let config = &common.config;
+    let log_bytes: u64 = segments.sealed().iter().map(|sealed| sealed.commits_end).sum();
+    let log_bytes = log_bytes.max(read_bytes).max(1);
+
+    // The used space of the file system covers the logs of all shards, and of all data directories in it.
+    let used_bytes = config.disk_bytes.zip(common.free_bytes);
+    let used_bytes = used_bytes.map_or(0, |(total, free)| total.saturating_sub(free));
+    let at_rate_limit = u128::from(used_bytes.max(log_bytes)) * u128::from(Nanos::from_secs(1).0)
+        / u128::from(config.scrub_bytes_per_second);
+    let pass = at_rate_limit.max(config.scrub_interval.0.into());
+
+    // The bound keeps the sum with a point in time from overflowing.
+    let pause = pass * u128::from(read_bytes) / u128::from(log_bytes);
+    Nanos(pause.min(u128::from(u64::MAX / 2)) as u64)
 }

@@ -167,8 +167,12 @@ pub struct LogConfig {
     /// Free bytes that a segment must leave if it is needed to free disk space, for example for the entry that moves
     /// log starts. At most `reserve_bytes`. Segments for a leader's entries leave a quarter of the difference as well.
     pub reserve_least_bytes: u64,
-    /// Speed of the scrub, which reads the sealed segments again and again and verifies their checksums. 0: no scrub.
+    /// Highest rate at which the scrubs of all logs on this disk together read. 0: no scrub.
     pub scrub_bytes_per_second: u64,
+    /// Shortest duration of a pass of the scrub.
+    pub scrub_interval: Nanos,
+    /// Size of the file system with the log's directory, if it is known.
+    pub disk_bytes: Option<u64>,
     /// One *tick*: the interval at which retention, compaction and the cleaner look for work.
     pub retention_every: Nanos,
     /// Memory for the keys of a partition that is being compacted, in bytes.
@@ -219,6 +223,8 @@ impl LogConfig {
             reserve_bytes: 0,
             reserve_least_bytes: 0,
             scrub_bytes_per_second: settings.scrub_bytes_per_second,
+            scrub_interval: Nanos::from_millis(settings.scrub_interval_ms),
+            disk_bytes: None,
             retention_every: Nanos::from_millis(RETENTION_EVERY_MS),
             key_table_bytes: 16 << 20,
             fill_commit_bytes_max: 16 << 10,
@@ -233,7 +239,6 @@ impl LogConfig {
         self.transaction_items_max = other.transaction_items_max;
         self.tail_cache_bytes = other.tail_cache_bytes;
         self.read_bytes_max = other.read_bytes_max;
-        self.scrub_bytes_per_second = other.scrub_bytes_per_second;
         self.key_table_bytes = other.key_table_bytes;
         self.check();
     }

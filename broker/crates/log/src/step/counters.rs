@@ -69,8 +69,10 @@ counters! {
     reads_walked,
     index_pages_read,
     reads_corrupt,
-    /// Bytes that the scrub has read to verify their checksums.
+    /// Bytes that the scrub has read from the disk. `reads_cold` and `reads_cold_bytes` leave its reads out.
     scrub_bytes,
+    /// Passes over all sealed segments that the scrub has completed.
+    scrub_passes,
     /// Corrupt entries that the scrub has found.
     scrub_corrupt_entries,
     log_starts_moved,

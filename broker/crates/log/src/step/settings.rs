@@ -5,7 +5,7 @@
 
 use corelog_base::limits::{
     COMMITS_IN_FLIGHT_MAX, LANES_PER_SHARD_GROWN_DEFAULT, SCRUB_BYTES_DEFAULT,
-    SEGMENT_BYTES_DEFAULT,
+    SCRUB_INTERVAL_MS_DEFAULT, SEGMENT_BYTES_DEFAULT,
 };
 use corelog_protocol::message::RETENTION_MS_DEFAULT;
 use serde::{Deserialize, Serialize};
@@ -18,8 +18,10 @@ pub struct LogSettings {
     pub retention_ms: u64,
     /// Size of a segment file. The first segments of a lane are smaller.
     pub segment_bytes: u64,
-    /// Rate at which each shard verifies the checksums of its older segments. 0: never.
+    /// Highest rate at which the scrub reads one disk, for all shards together. 0: no scrub.
     pub scrub_bytes_per_second: u64,
+    /// Time over which the scrub spreads one pass. 0: as fast as its rate allows.
+    pub scrub_interval_ms: u64,
     /// Lanes led per shard at the first start of a data directory. 0: two, but at most eight for the broker.
     pub lanes_per_shard: u32,
     /// Lanes are added for many partitions until a shard leads so many.
@@ -46,6 +48,7 @@ impl Default for LogSettings {
             retention_ms: RETENTION_MS_DEFAULT,
             segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
             scrub_bytes_per_second: SCRUB_BYTES_DEFAULT,
+            scrub_interval_ms: SCRUB_INTERVAL_MS_DEFAULT,
             lanes_per_shard: 0,
             lanes_per_shard_max: u32::from(LANES_PER_SHARD_GROWN_DEFAULT),
             commits_in_flight: COMMITS_IN_FLIGHT_MAX as u32,
@@ -56,9 +59,15 @@ impl Default for LogSettings {
 
 impl LogSettings {
     /// The defaults without the scrub and without added lanes, so that a test sees only the work that it causes.
+    /// A test that gives the scrub a rate gets that rate.
     #[doc(hidden)]
     pub fn for_tests() -> Self {
-        Self { scrub_bytes_per_second: 0, lanes_per_shard_max: 0, ..Self::default() }
+        Self {
+            scrub_bytes_per_second: 0,
+            scrub_interval_ms: 0,
+            lanes_per_shard_max: 0,
+            ..Self::default()
+        }
     }
 
     /// Retention of a new topic whose creator names none. `None`: unlimited.

@@ -5,6 +5,7 @@
 //! | when a segment becomes active | the end of a start. A roll waits for nothing |
 //! | when a segment leaves the log | the removal of its file, which would otherwise look like a loss |
 //! | [`REFRESH_TICKS`] after the durable end or the vote has changed, or a start has found more than the manifest says | nothing |
+//! | [`SCRUB_REFRESH`] after the scrub has moved on | nothing |
 //! | at a stop | the end of the stop |
 //!
 //! So no acknowledgment waits for the manifest. A manifest that is missing or damaged is simply written again.
@@ -23,7 +24,7 @@
 use corelog_base::invariant;
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
 use corelog_base::io::memory::Slot;
-use corelog_base::io::time::Monotonic;
+use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::ids::{Epoch, Lsn};
 
@@ -36,6 +37,8 @@ use crate::step::{Common, Io, LogConfig, LogEvent, LogFailure, LossKind, LostFil
 
 /// Longest time for which the manifest lags behind the log: 5 s.
 const REFRESH_TICKS: u64 = 5;
+/// The same for the scrub's position. A crash costs only so much of its work, and an idle log rarely writes.
+const SCRUB_REFRESH: Nanos = Nanos::from_secs(300);
 const READ_ATTEMPTS: u8 = 4;
 
 /// The disk order in flight.
@@ -147,8 +150,14 @@ impl ManifestFile {
     /// The durable end or the vote has changed.
     #[inline]
     pub fn on_progress(&mut self, config: &LogConfig, now: Monotonic) {
-        if self.due_at == Monotonic::NEVER {
-            self.due_at = now + config.ticks(REFRESH_TICKS);
+        self.due_at = self.due_at.min(now + config.ticks(REFRESH_TICKS));
+    }
+
+    /// The scrub has moved on to this LSN, or has ended its pass.
+    pub fn on_scrubbed(&mut self, now: Monotonic, position: Option<Lsn>) {
+        if position != self.content.scrub_position {
+            self.content.scrub_position = position;
+            self.due_at = self.due_at.min(now + SCRUB_REFRESH);
         }
     }
 

@@ -1,12 +1,12 @@
 //! The scrub finds corrupt entries that no client reads.
 
-use corelog_base::io::time::Monotonic;
+use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
 
 use super::replica::{dormant, follow, follower_of, leader, position, replica, resume, started_at};
-use super::rig::{P, Rig, body};
+use super::rig::{Disk, P, Rig, body, config};
 use crate::repair::scrub::Scrub;
-use crate::{LaneRead, LogConfig, LogEvent, Read, ReadId};
+use crate::{LaneRead, Log, LogConfig, LogEvent, Read, ReadId};
 
 fn damaged(rig: &Rig) -> Vec<Lsn> {
     let lsn = |event: &LogEvent| match event {
@@ -126,12 +126,107 @@ fn damage_met_by_a_reader_is_located_in_the_active_segment() {
 fn search_of_an_older_segment_survives_the_read_that_was_in_flight() {
     let (mut leader, mut rig) = followed_with(3_000, 0);
     let (mut scrub, now) = (Scrub::default(), Monotonic(0));
-    scrub.on_ordered(Some(ReadId(1)), now);
+    scrub.resume_at(Some(Lsn(30)));
+    scrub.on_ordered(Some(ReadId(1)), Lsn(30), 0, now);
     scrub.search(0, Lsn(3), Lsn(10));
-    let later_segment = LaneRead::Ready { end: Lsn(50), bytes: 4_096 };
+    let later_segment = LaneRead::Ready { end: Lsn(31), bytes: 4_096 };
     scrub.on_read(&mut rig.log.common, &rig.log.segments, later_segment, now);
     assert!(scrub.is_searching());
-    assert_eq!(scrub.next_read(&rig.log.segments, &rig.log.tail, now), Some(Lsn(3)));
+
+    let Log { common, segments, tail, .. } = &mut rig.log;
+    assert_eq!(scrub.next_read(common, segments, tail, now), Some(Lsn(3)));
+    assert_eq!(scrub.position(), Some(Lsn(31)), "the pass goes on where it was interrupted");
     rig.stop();
     leader.stop();
+}
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// A body that fills its block, so that the cleaner leaves its segment alone.
+const BODY_BYTES: usize = 3_900;
+
+/// A lane with one copy and 2.4 MB of entries, whose first pass begins now and takes a day.
+fn scrubbed_daily() -> Rig {
+    let mut rig = Rig::fresh();
+    rig.commit_each(P, 0..600, BODY_BYTES);
+    let scrub_interval = Nanos::from_millis(24 * HOUR_MS);
+    let config = LogConfig { scrub_bytes_per_second: 1 << 20, scrub_interval, ..config() };
+    Rig::started(config, rig.shut_down())
+}
+
+fn sealed_bytes(rig: &Rig) -> u64 {
+    rig.log.segments.sealed().iter().map(|sealed| sealed.commits_end).sum()
+}
+
+fn pass_hours(rig: &mut Rig, hours: u32) {
+    rig.pass_times(hours * 60, 60_000);
+}
+
+#[test]
+fn idle_log_is_read_once_per_interval_and_the_reads_have_their_own_counter() {
+    let mut rig = scrubbed_daily();
+    pass_hours(&mut rig, 12);
+    let share = rig.log.counters().scrub_bytes as f64 / sealed_bytes(&rig) as f64;
+    assert!((0.4..0.6).contains(&share), "{share}");
+    assert_eq!(rig.log.counters().scrub_passes, 0);
+
+    pass_hours(&mut rig, 18);
+    let counters = rig.log.counters();
+    assert_eq!((counters.scrub_passes, counters.reads_cold, counters.reads_cold_bytes), (1, 0, 0));
+}
+
+#[test]
+fn log_gets_the_share_of_the_rate_that_it_has_of_the_used_space() {
+    const RATE: u64 = 4_000;
+    let mut rig = scrubbed_daily();
+    let used_bytes = 10 * sealed_bytes(&rig);
+    let config = LogConfig {
+        scrub_bytes_per_second: RATE,
+        scrub_interval: Nanos(0),
+        disk_bytes: Some(rig.disk.free_bytes + used_bytes),
+        ..config()
+    };
+    let mut rig = Rig::started(config, rig.shut_down());
+
+    rig.pass_times(3_000, 1_000);
+    let rate = rig.log.counters().scrub_bytes / 3_000;
+    assert!((RATE / 12..=RATE / 9).contains(&rate), "{rate} bytes per second");
+}
+
+#[test]
+fn pass_goes_on_after_a_stop_and_after_a_power_cut() {
+    let mut rig = scrubbed_daily();
+    let config = rig.log.config().clone();
+    let mut passes = 0;
+    for start in 0..5 {
+        pass_hours(&mut rig, 6);
+        passes += rig.log.counters().scrub_passes;
+        let disk =
+            if start % 2 == 0 { rig.shut_down() } else { rig.disk.after_power_cut(|_, _| false) };
+        rig = Rig::started(config.clone(), disk);
+    }
+    assert_eq!(passes, 1, "30 hours are enough for one pass, and 6 for none");
+}
+
+#[test]
+fn long_pause_of_a_small_log_ends_when_the_log_has_grown() {
+    let config = scrubbed_daily().log.config().clone();
+    let mut rig = Rig::started(config, Disk::new());
+    rig.commit_each(P, 0..20, BODY_BYTES);
+    pass_hours(&mut rig, 1);
+    let first_read = rig.log.counters().scrub_bytes;
+
+    rig.commit_each(P, 20..600, BODY_BYTES);
+    pass_hours(&mut rig, 2);
+    assert!(first_read > 0 && rig.log.counters().scrub_bytes > first_read);
+}
+
+#[test]
+fn pass_ends_although_the_log_grows_faster_than_it_is_scrubbed() {
+    let mut rig = scrubbed_daily();
+    for hour in 0..30 {
+        rig.commit_each(P, 600 + 60 * hour..660 + 60 * hour, BODY_BYTES);
+        pass_hours(&mut rig, 1);
+    }
+    assert!(rig.log.counters().scrub_passes > 0);
 }

@@ -167,6 +167,7 @@ impl Log {
                 io.memory.release(piece.slot);
             }
             damage.on_scrub_read(common, segments, answer, io.now.monotonic);
+            self.manifest.on_scrubbed(io.now.monotonic, damage.scrub().position());
         } else if self.uploader.read() == Some(read) {
             self.uploads().on_read(io, answer, pieces);
         } else {

@@ -74,9 +74,11 @@ pub(crate) fn log_config(
     config.key_table_bytes = shard.working_bytes() / 16 / lanes as usize;
     config.retention_every = shard.retention_every;
     config.gather_bytes = shard.gather_bytes;
-    // The lanes of a shard share the rate.
-    config.scrub_bytes_per_second =
-        if is_metadata { 0 } else { config.scrub_bytes_per_second.div_ceil(lanes) };
+    if is_metadata {
+        config.scrub_bytes_per_second = 0;
+    }
+    config.disk_bytes =
+        shard.volumes.get(usize::from(directory.0)).and_then(|volume| volume.total_bytes);
     // The producer table must fit into an eighth of a segment as a checkpoint, and into a fifth of the memory. This bound
     // holds for all replicas while this one leads.
     let producers = (config.segment_bytes as usize / 8 / PRODUCER_IMAGE_BYTES)

@@ -70,7 +70,9 @@ fn compare(folder: &Path) -> Result<()> {
 /// Measures a new broker at a fixed rate, then at its limit.
 fn measure(background: Background, folder: &Path, options: &Options) -> Result<(Sample, Sample)> {
     let mut config = one_lane(32 << 20);
-    let scrub_bytes_per_second = config.log.scrub_bytes_per_second;
+    let scrub_bytes_per_second = 8 << 20;
+    config.log.scrub_bytes_per_second = scrub_bytes_per_second;
+    config.log.scrub_interval_ms = 0;
     let [kept, mut expiring, mut keyed] = [TopicSettings::unlimited(1); 3];
     match background {
         Background::Idle => config.log.scrub_bytes_per_second = 0,
