@@ -49,7 +49,7 @@ fn upgrade(folder: &Path, old_programs: &Path) -> Result<()> {
     let last_stage = stages.len() - 1;
     for (stage, (name, program, order)) in stages.into_iter().enumerate() {
         println!("{name}");
-        // This switches to cluster version 4. It is not tested yet that the old program is refused afterwards.
+        // This switches to the newest cluster version. It is not tested yet that the old program is refused afterwards.
         if stage == last_stage {
             new_client.run("corelog cluster upgrade")?;
         }
@@ -86,20 +86,20 @@ fn leave_sealed_metadata_segment(brokers: &mut Brokers, at: usize) -> Result<()>
     eventually(|| {
         brokers.launch(at)?;
         let began = Instant::now();
-        while !has_old_footer(&lane) && began.elapsed() < Duration::from_secs(10) {
+        while !has_footer(&lane) && began.elapsed() < Duration::from_secs(10) {
             std::thread::sleep(Duration::from_millis(1));
         }
         brokers.kill(at)?;
 
-        ensure!(has_old_footer(&lane), "{} has no sealed segment", lane.display());
+        ensure!(has_footer(&lane), "{} has no sealed segment", lane.display());
         println!("broker {} has a sealed segment of metadata", brokers.id(at));
         Ok(())
     })
 }
 
-/// Whether a segment of the lane has a footer of version 3, which release 0.4.0 still wrote for the metadata.
-fn has_old_footer(lane: &Path) -> bool {
-    let is_old = |path: PathBuf| -> io::Result<bool> {
+/// Whether a segment of the lane has a footer.
+fn has_footer(lane: &Path) -> bool {
+    let is_sealed = |path: PathBuf| -> io::Result<bool> {
         let mut file = File::open(&path)?;
         let mut trailer = [0; 64];
         file.seek(SeekFrom::End(-64))?;
@@ -107,10 +107,10 @@ fn has_old_footer(lane: &Path) -> bool {
 
         // A reused file may still end with the footer of its former segment.
         let sequence = u64::from_le_bytes(std::array::from_fn(|index| trailer[24 + index]));
-        Ok(trailer.starts_with(b"CRLGFOOT\x03") && path.ends_with(format!("{sequence:020}.seg")))
+        Ok(trailer.starts_with(b"CRLGFOOT") && path.ends_with(format!("{sequence:020}.seg")))
     };
     let mut files = fs::read_dir(lane).into_iter().flatten().flatten();
-    files.any(|file| is_old(file.path()).unwrap_or(false))
+    files.any(|file| is_sealed(file.path()).unwrap_or(false))
 }
 
 /// Adds more than a segment to a loud and a quiet topic in one lane, so each stage seals one. Also commits a transaction.
