@@ -319,9 +319,9 @@ impl<T> Engine<T> {
     }
 
     /// Takes back the unread rest of a batch, and hands it out again before later ones. Must be called before
-    /// [`seek`](Engine::seek), if at all. Ignored if the assignment has ended.
+    /// [`seek`](Engine::seek), if at all. Ignored if the assignment has ended, or has restarted in a recreated topic.
     pub fn give_back(&mut self, batch: FetchedBatch, effects: &mut Effects<T>) {
-        self.consumers.give_back(batch, effects);
+        self.consumers.give_back(&self.context, batch, effects);
     }
 
     /// A partition that cannot deliver records now: its leader is unknown, or the broker that it is fetched from does

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::Monotonic;
@@ -211,15 +211,34 @@ impl RequestTable {
 #[derive(Debug)]
 pub(crate) struct FetchRequest {
     pub consumer: ConsumerId,
-    pub items: Vec<FetchItem>,
+    /// Exactly what the request on the wire names. Private, because the reply is judged by it, so it must never change.
+    requested: Vec<FetchItem>,
+    /// Assignments that only wait for the end of this fetch (`consumer/backlog.rs`). The reply has nothing for them.
+    pub waiting: Vec<FetchItem>,
     /// Budget reserved for the answer.
     pub bytes_max: usize,
 }
 
-/// A partition in a fetch.
+impl FetchRequest {
+    pub(crate) fn new(consumer: ConsumerId, requested: Vec<FetchItem>, bytes_max: usize) -> Self {
+        Self { consumer, requested, waiting: Vec::new(), bytes_max }
+    }
+
+    pub(crate) fn requested(&self) -> &[FetchItem] {
+        &self.requested
+    }
+
+    /// All assignments that cannot be fetched again before this fetch ends: the waiting ones, then the requested ones.
+    pub(crate) fn items(&self) -> impl Iterator<Item = &FetchItem> + Clone {
+        self.waiting.iter().chain(&self.requested)
+    }
+}
+
+/// A partition in a fetch or a watch, with the position of its assignment when the request was made.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FetchItem {
     pub assignment: AssignmentId,
     pub generation: u64,
     pub id: PartitionId,
+    pub offset: Offset,
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{FETCH_PARTITIONS_MAX, Watch, WatchedPartition};
 
 use super::request_table::FetchItem;
@@ -47,14 +47,14 @@ impl Watches {
     pub(crate) fn add(
         &mut self,
         item: FetchItem,
-        offset: Offset,
         mode: ReadMode,
         is_current: impl Fn(&FetchItem) -> bool,
     ) {
         let items = self.waiting.entry(item.id).or_default();
         items.retain(is_current);
         items.push(item);
-        self.unsent.entry(mode).or_default().push(WatchedPartition { partition: item.id, offset });
+        let watched = WatchedPartition { partition: item.id, offset: item.offset };
+        self.unsent.entry(mode).or_default().push(watched);
     }
 
     /// Returns the request to send now: one that adds partitions, or one that only goes on waiting.

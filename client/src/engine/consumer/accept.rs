@@ -13,11 +13,12 @@ use std::sync::Arc;
 use corelog_protocol::batch::{BatchHeader, BatchView, Compression, Headers, Record};
 use corelog_protocol::compression::Codec;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind, entry_bytes};
-use corelog_protocol::ids::{Epoch, Offset};
+use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::FetchedPartition;
 
 use crate::Error;
 use crate::engine::Isolation;
+use crate::engine::connection::request_table::FetchItem;
 use crate::engine::step::ids::AssignmentId;
 
 /// A validated batch. Cheap to clone: all batches of a fetch share one buffer, which is freed with the last of them.
@@ -45,6 +46,8 @@ pub struct FetchedBatch {
     pub append_time_ms: i64,
     /// Compression in which the batch is stored.
     pub compression: Compression,
+    /// Tells the partition from its namesake in a recreated topic.
+    pub(super) partition_id: PartitionId,
     buffer: Arc<Vec<u8>>,
     range: Range<usize>,
     is_packed: bool,
@@ -68,13 +71,14 @@ pub struct FetchedRecord<'a> {
 
 impl FetchedBatch {
     pub(crate) fn empty(
-        assignment: AssignmentId,
+        item: &FetchItem,
         topic: &Arc<str>,
         partition: u32,
         buffer: &Arc<Vec<u8>>,
     ) -> Self {
         Self {
-            assignment,
+            assignment: item.assignment,
+            partition_id: item.id,
             topic: Arc::clone(topic),
             partition,
             first_offset: Offset(0),

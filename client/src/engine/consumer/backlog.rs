@@ -16,7 +16,7 @@ pub(super) const SMALL_BATCH_BYTES_MAX: usize = 8 << 10;
 impl Consumers {
     /// Lets the partitions of an answered fetch wait for a larger fetch in flight, if both read such a backlog.
     ///
-    /// They count as partitions that the larger fetch's reply has left out, so the next fetch has them all. Each merge at least
+    /// They are scheduled together with the larger fetch's own partitions, so the next fetch has them all. Each merge at least
     /// doubles their fetch, which bounds the number of such waits.
     pub(super) fn merge_backlogs(
         &mut self,
@@ -26,37 +26,33 @@ impl Consumers {
     ) {
         let Some(link) = cx.connections[connection].open_link() else { return };
         let waits_for_bytes = self[answered.consumer].config.bytes_min > 1;
-        if link.fetches == 0 || waits_for_bytes || !self.has_small_backlog(&answered.items) {
+        if link.fetches == 0 || waits_for_bytes || !self.has_small_backlog(answered.items()) {
             return;
         }
 
-        let count = answered.items.len();
+        let count = answered.items().count();
         let sizes = count..=FETCH_PARTITIONS_MAX.saturating_sub(count);
         let larger = link.requests.fetches_mut().find(|fetch| {
             fetch.consumer == answered.consumer
-                && sizes.contains(&fetch.items.len())
-                && self.has_small_backlog(&fetch.items)
+                && sizes.contains(&fetch.items().count())
+                && self.has_small_backlog(fetch.requested())
         });
         let Some(larger) = larger else { return };
 
-        let mut joined = Vec::new();
-        for item in &answered.items {
+        for item in answered.items() {
             if self.is_current(item)
                 && let Some(assignment) = self.assignments.get_mut(&item.assignment)
                 && assignment.fetch == FetchState::Idle
             {
                 assignment.fetch = FetchState::InFlight;
-                joined.push(*item);
+                larger.waiting.push(FetchItem { offset: assignment.next_offset, ..*item });
             }
         }
-
-        // In front they count as served, so the larger fetch's unserved partitions come first in the next one.
-        larger.items.splice(..0, joined);
     }
 
     /// A broker answers a fetch of these items without a wait for new records.
-    fn has_small_backlog(&self, items: &[FetchItem]) -> bool {
-        items.iter().any(|item| {
+    fn has_small_backlog<'a>(&self, items: impl IntoIterator<Item = &'a FetchItem>) -> bool {
+        items.into_iter().any(|item| {
             self.assignments.get(&item.assignment).is_some_and(|assignment| {
                 assignment.generation == item.generation && assignment.has_small_backlog
             })

@@ -253,14 +253,26 @@ impl Consumers {
     }
 
     /// Takes back the unread rest of a batch.
-    pub(crate) fn give_back<T>(&mut self, batch: FetchedBatch, effects: &mut Effects<T>) {
+    pub(crate) fn give_back<T>(
+        &mut self,
+        cx: &Context,
+        batch: FetchedBatch,
+        effects: &mut Effects<T>,
+    ) {
         let (id, bytes) = (batch.assignment, batch.bytes());
-        if let Some(at) = self.assignments.get_mut(&id) {
-            at.buffer.put_back(batch);
-            let consumer = at.consumer;
-            self[consumer].used += bytes;
-            self.note_readable(id, effects);
+        let Some(at) = self.assignments.get_mut(&id) else { return };
+
+        // The assignment may have restarted in a recreated topic. An offset of the old topic must not become its position.
+        let is_recreated =
+            at.partition_in(&cx.topics).is_some_and(|it| it.id != batch.partition_id);
+        if is_recreated && at.stage != Stage::Failed {
+            return;
         }
+
+        at.buffer.put_back(batch);
+        let consumer = at.consumer;
+        self[consumer].used += bytes;
+        self.note_readable(id, effects);
     }
 
     /// Reports a batch that cannot be used, and drops the batches fetched after it.

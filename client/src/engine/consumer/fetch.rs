@@ -1,5 +1,8 @@
 //! Fetching ahead, within the fetch budget of each consumer. An assignment is in at most one valid fetch at a time.
-//! `accept.rs` validates the answers.
+//!
+//! Replies overtake each other, and compaction leaves gaps, so the entries of a reply cannot show that it is stale. A
+//! reply therefore counts for an assignment only while that is at the generation and the offset that this very request
+//! named. `accept.rs` then validates the entries.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -180,7 +183,7 @@ impl Consumers {
             let answer_nanos = cx.config.request_nanos_max + u64::from(wait_ms_max) * MILLIS;
             let Some(link) = cx.connections[connection].open_link() else { return };
             link.fetches += 1;
-            let request = Request::Fetch(FetchRequest { consumer, items, bytes_max });
+            let request = Request::Fetch(FetchRequest::new(consumer, items, bytes_max));
             let correlation = link.begin(request, cx.now.after(answer_nanos));
             let mut bytes = Vec::new();
             message.encode(correlation, &mut bytes);
@@ -229,7 +232,7 @@ impl Consumers {
             at.unqueue();
             if let Some(partition) = partition {
                 let (offset, generation) = (at.next_offset, at.generation);
-                group.items.push(FetchItem { assignment: id, generation, id: partition });
+                group.items.push(FetchItem { assignment: id, generation, id: partition, offset });
                 group.partitions.push(FetchPartition { partition, offset, bytes_max });
             }
         }
@@ -263,7 +266,7 @@ impl Consumers {
     fn end_fetch(&mut self, fetch: &FetchRequest) {
         self[fetch.consumer].release(fetch.bytes_max);
         self.free_slot(fetch.consumer);
-        for item in &fetch.items {
+        for item in fetch.items() {
             if let Some(at) = self.assignments.get_mut(&item.assignment)
                 && at.generation == item.generation
             {
@@ -275,7 +278,7 @@ impl Consumers {
     /// The link was lost before the answer to a fetch.
     pub(crate) fn on_fetch_lost(&mut self, cx: &mut Context, fetch: &FetchRequest) {
         self.end_fetch(fetch);
-        for item in &fetch.items {
+        for item in fetch.items() {
             self.schedule_fetch(cx, item.assignment);
         }
         self.resume_starved(cx, fetch.consumer);
@@ -290,7 +293,7 @@ impl Consumers {
             at.is_none_or(|at| at.generation != item.generation)
         };
         let Some(link) = &mut cx.connections[connection].link else { return };
-        for fetch in link.take_fetches(|fetch| fetch.items.iter().all(is_obsolete)) {
+        for fetch in link.take_fetches(|fetch| fetch.items().all(is_obsolete)) {
             self.end_fetch(&fetch);
             self.resume_starved(cx, fetch.consumer);
         }
@@ -306,9 +309,9 @@ impl Consumers {
         self.end_fetch(fetch);
         // All partitions get the same delay, so that the next fetch contains them together again.
         let hint = cx.hint_nanos(refusal);
-        for item in &fetch.items {
+        for item in fetch.requested() {
             let id = item.assignment;
-            if self.is_current(item) {
+            if self.awaits_reply(item) {
                 let is_follower =
                     self.assignments.get(&id).is_some_and(|at| at.follower_fetch.is_active);
                 // A quota is no fault of the follower, and the leader has the same one.
@@ -317,7 +320,9 @@ impl Consumers {
                     false => self.on_read_refused(cx, id, refusal.clone(), hint, effects),
                 }
             }
-            self.schedule_fetch(cx, id);
+        }
+        for item in fetch.items() {
+            self.schedule_fetch(cx, item.assignment);
         }
         self.resume_starved(cx, fetch.consumer);
     }
@@ -325,6 +330,12 @@ impl Consumers {
     pub(super) fn is_current(&self, item: &FetchItem) -> bool {
         let at = self.assignments.get(&item.assignment);
         at.is_some_and(|at| at.generation == item.generation && at.stage == Stage::Fetching)
+    }
+
+    /// Whether the assignment still needs the records from the offset that this item has asked for.
+    fn awaits_reply(&self, item: &FetchItem) -> bool {
+        let at = self.assignments.get(&item.assignment);
+        self.is_current(item) && at.is_some_and(|at| at.next_offset == item.offset)
     }
 
     pub(crate) fn on_fetch_reply<T>(
@@ -336,7 +347,7 @@ impl Consumers {
         effects: &mut Effects<T>,
     ) -> Result<(), ProtocolViolation> {
         self.end_fetch(fetch);
-        let outcome = self.accept_reply(cx, &fetch.items, frame, effects);
+        let outcome = self.accept_reply(cx, fetch.requested(), frame, effects);
         self.merge_backlogs(cx, connection, fetch);
 
         // A broker fills its reply in the order of the request. So the partitions behind the last one with records come first now.
@@ -345,10 +356,11 @@ impl Consumers {
                 .get(&item.assignment)
                 .is_some_and(|at| at.buffer.first_offset().is_some())
         };
-        let (served, rest) = fetch
-            .items
-            .split_at(fetch.items.iter().rposition(has_records).map_or(0, |last| last + 1));
-        for item in rest.iter().chain(served) {
+        // The waiting ones were served by their own fetch.
+        let requested = fetch.requested();
+        let (served, rest) =
+            requested.split_at(requested.iter().rposition(has_records).map_or(0, |last| last + 1));
+        for item in rest.iter().chain(&fetch.waiting).chain(served) {
             self.schedule_fetch(cx, item.assignment);
         }
         self.resume_starved(cx, fetch.consumer);
@@ -390,7 +402,7 @@ impl Consumers {
             };
             let range = start..start + fetched.bytes as usize;
             start = range.end;
-            if self.is_current(item) {
+            if self.awaits_reply(item) {
                 self.accept_partition(cx, item, fetched, &buffer, range, effects);
             }
         }
@@ -410,7 +422,7 @@ impl Consumers {
         let id = item.assignment;
         let Some(isolation) = self.isolation(id) else { return };
         let Some(at) = self.assignments.get_mut(&id) else { return };
-        let mut batch = FetchedBatch::empty(id, &at.name, at.partition, buffer);
+        let mut batch = FetchedBatch::empty(item, &at.name, at.partition, buffer);
         let is_follower = at.follower_fetch.is_active;
         let before = at.buffer.bytes;
         let accepted =

@@ -55,7 +55,8 @@ impl Consumers {
             any_replica: at.follower_fetch.is_active,
             read_committed: isolation == Isolation::ReadCommitted,
         };
-        link.watches.add(*item, at.next_offset, mode, |other| self.is_current(other));
+        let watched = FetchItem { offset: at.next_offset, ..*item };
+        link.watches.add(watched, mode, |other| self.is_current(other));
         if let Some(at) = self.assignments.get_mut(&item.assignment) {
             at.fetch = FetchState::InFlight;
         }

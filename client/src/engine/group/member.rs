@@ -284,7 +284,7 @@ impl<T> Member<'_, T> {
     /// Returns the unread rest of the current batch to its reader, which applies pauses, seeks and its end.
     fn give_back(&mut self) {
         if let Some(records) = self.state.current.take().filter(|it| it.len() > 0) {
-            self.consumers.give_back(records.into_batch(), self.effects);
+            self.consumers.give_back(self.cx, records.into_batch(), self.effects);
         }
     }
 

@@ -20,6 +20,7 @@ mod read_committed;
 mod sharing;
 mod silence;
 mod stale_metadata;
+mod stale_replies;
 mod three_brokers;
 mod watching;
 mod workers;
