@@ -131,6 +131,9 @@ struct Options {
     /// bug that takes them for real.
     #[arg(long, conflicts_with_all = ["growth", "month"])]
     forger: bool,
+    /// Adds consumers that seek, rewind and pause single partitions of a cold backlog.
+    #[arg(long)]
+    seeks: bool,
     /// Each start of a broker draws other pools of reserved cores. With --planted: plants the bug of pools.
     #[arg(long)]
     pools: bool,
@@ -176,6 +179,7 @@ impl Options {
         let plan = if self.bucket_damage { plan.with_bucket_damage() } else { plan };
         let plan = if self.bucket && !self.bucket_damage { plan.with_bucket() } else { plan };
         let plan = if self.deadlines { plan.with_deadlines() } else { plan };
+        let plan = if self.seeks { plan.with_seeks() } else { plan };
         let plan = if self.pools { plan.with_pools() } else { plan };
         let plan = if self.wrong_clocks { plan.with_wrong_clocks() } else { plan };
         let plan = if self.secure { plan.with_security() } else { plan };
@@ -211,8 +215,10 @@ impl Options {
                 let transactions =
                     if self.transactions && !self.decay { coverage::TRANSACTIONS } else { &[] };
                 let bucket = if self.bucket { coverage::BUCKET } else { &[] };
+                let seeks = if self.seeks { coverage::SEEKS } else { &[] };
                 let mut all =
-                    [&minimum, groups, queues, kafka, security, transactions, bucket].concat();
+                    [&minimum, groups, queues, kafka, security, transactions, bucket, seeks]
+                        .concat();
                 all.retain(|name| !self.wrong_clocks || *name != "fault wall clock jump");
                 all
             }
@@ -458,6 +464,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
             if options.kafka { " --kafka" } else { "" },
             if options.secure { " --secure" } else { "" },
             if options.deadlines { " --deadlines" } else { "" },
+            if options.seeks { " --seeks" } else { "" },
             if options.pools { " --pools" } else { "" },
             if options.forger { " --forger" } else { "" },
         ]

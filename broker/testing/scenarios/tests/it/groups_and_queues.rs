@@ -53,6 +53,11 @@ fn deadlines_of_records_hold_under_faults() {
 }
 
 #[test]
+fn consumers_that_seek_and_pause_skip_no_record() {
+    run_seeds(Plan::with_seeks, coverage::SEEKS);
+}
+
+#[test]
 fn intruder_gets_only_what_the_changing_rules_allow() {
     run_seeds(Plan::with_security, coverage::SECURITY);
 }

@@ -53,6 +53,12 @@ impl Cx<'_> {
         });
     }
 
+    pub fn pause(&mut self, client: usize, assignment: AssignmentId, is_paused: bool) {
+        self.with_client(client, |engine, now, effects| {
+            engine.pause(now, assignment, is_paused, effects)
+        });
+    }
+
     /// Checks every record of a batch, and says which there are.
     pub fn read_batch(
         &mut self,

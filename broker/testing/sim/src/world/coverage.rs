@@ -349,3 +349,7 @@ pub const POOLS: &[&str] = &[
     "checked I32 lanes made for pools",
     "checked I32 lanes given to pools",
 ];
+
+/// Counters that runs with seeking consumers must reach.
+pub const SEEKS: &[&str] =
+    &["seeks backward", "seeks forward", "seeks to the beginning", "partitions paused"];

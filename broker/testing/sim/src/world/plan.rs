@@ -362,6 +362,10 @@ pub struct ConsumerPlan {
     pub from_end: bool,
     /// Reads from followers in this rack.
     pub rack: Option<u64>,
+    /// Maximum bytes of a partition in one fetch. `None`: the client's default.
+    pub partition_bytes: Option<u32>,
+    /// Seeks or pauses a partition after one in so many batches. `None`: never.
+    pub seeks_one_in: Option<u64>,
 }
 
 /// The brokers that stay broken while the rest of the cluster must make progress.

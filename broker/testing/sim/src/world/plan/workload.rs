@@ -2,7 +2,7 @@
 
 use corelog_base::io::random::Random;
 
-use super::{ConsumerPlan, MILLIS, ProducerPlan, SECOND, Theme, TopicPlan, pick};
+use super::{ConsumerPlan, MILLIS, Plan, ProducerPlan, SECOND, Theme, TopicPlan, pick};
 use crate::check::history::Kept;
 
 impl TopicPlan {
@@ -97,6 +97,31 @@ impl ConsumerPlan {
             slowness: pick(random, &[0, 0, 2 * MILLIS, 50 * MILLIS]),
             from_end: random.chance(1, 5),
             rack: None,
+            partition_bytes: None,
+            seeks_one_in: None,
         }
+    }
+}
+
+impl Plan {
+    /// Adds consumers that seek, rewind and pause single partitions.
+    ///
+    /// Their rewinds reach records that have left the caches, and their fetches are small. So they always have a backlog,
+    /// and the reply for a sought partition often overtakes a cold fetch that still names it.
+    #[must_use]
+    pub fn with_seeks(mut self) -> Self {
+        let random = &mut Random::new(self.seed ^ 0x5ee4_5ee4);
+        for _ in 0..2 {
+            self.consumers.push(ConsumerPlan {
+                ahead_bytes: pick(random, &[16 << 10, 1 << 20]),
+                bytes_min: 1,
+                slowness: pick(random, &[0, MILLIS, 5 * MILLIS]),
+                partition_bytes: Some(pick(random, &[512, 4 << 10, 16 << 10])),
+                seeks_one_in: Some(pick(random, &[3, 10, 30])),
+                rack: self.consumers.first().and_then(|first| first.rack),
+                ..ConsumerPlan::draw(random)
+            });
+        }
+        self
     }
 }
