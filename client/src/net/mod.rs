@@ -1,5 +1,6 @@
 //! Sockets, TLS and name lookups, for the drivers of the engine. No thread is started here.
 
+pub(crate) mod credentials;
 pub(crate) mod input;
 pub(crate) mod links;
 mod outbox;

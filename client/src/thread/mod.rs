@@ -12,7 +12,6 @@ mod closing;
 mod completion;
 mod consumer;
 mod core;
-mod credentials;
 mod deliveries;
 mod delivery;
 mod failures;
@@ -69,7 +68,7 @@ use crate::engine::time::nanos;
 use crate::engine::{
     Config, Connection, ConsumerConfig, Counters, Engine, Metrics, ObjectiveReport,
 };
-use crate::net::tls;
+use crate::net::{credentials, tls};
 use crate::{Compression, Durability, Error, Partitioner, PolledProducer, Profile, Session};
 
 /// A client of a cluster. Cheap to clone. End it with [`close`](Self::close), which returns the failures that the
