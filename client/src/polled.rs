@@ -12,8 +12,8 @@ use crate::engine::{Accepted, Config, Effect, Effects, Engine, Event, LinkId};
 use crate::error::report_at_drop;
 use crate::net::input::Buffers;
 use crate::net::links::Links;
+use crate::net::security::Security;
 use crate::net::socket::Sockets;
-use crate::net::tls::Connector;
 use crate::{Connection, Error, Metrics, Record, Report, net};
 
 /// Maximum number of sockets that one system call reports as ready.
@@ -65,7 +65,7 @@ struct Driven {
 impl PolledProducer {
     pub(crate) fn new(
         config: Config,
-        connector: Option<Connector>,
+        security: Security,
         close_timeout: Duration,
     ) -> io::Result<Self> {
         let readiness = Poll::new()?;
@@ -73,7 +73,7 @@ impl PolledProducer {
         let driven = Driven {
             engine: Engine::new(config, crate::seed::fresh()),
             effects: Vec::new(),
-            sockets: Sockets::new(Arc::new(readiness.registry().try_clone()?), connector),
+            sockets: Sockets::new(Arc::new(readiness.registry().try_clone()?), security),
             clock: Clock::new(),
             results: VecDeque::new(),
         };

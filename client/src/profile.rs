@@ -32,6 +32,16 @@ pub struct Profile {
     pub tls: Option<Tls>,
     /// None: the client's certificate identifies it, or the cluster is not secured.
     pub login: Option<Login>,
+    /// None: the profile was not loaded from a regular file.
+    origin: Option<Box<Origin>>,
+}
+
+/// The file of a profile, and its settings at the last load. They show which ones the application has replaced since.
+#[derive(Clone, Debug)]
+struct Origin {
+    path: PathBuf,
+    tls: Option<Tls>,
+    login: Option<Login>,
 }
 
 /// How a client verifies brokers. There is no way to skip the verification.
@@ -162,19 +172,52 @@ impl Profile {
     /// Reads a profile. A relative `token_file` starts in the profile's folder. Logs the warning of
     /// [`exposure`](Self::exposure), if there is one.
     ///
+    /// A client with this profile reads the file again before each new connection, and so follows a rotation of the
+    /// password, the token, the certificate or the authorities. The file does not override a [`tls`](field@Self::tls) or
+    /// a [`login`](field@Self::login) that the application has changed.
+    ///
     /// # Errors
     /// If the file cannot be read, or as for [`from_toml`](Self::from_toml).
     pub fn load(path: &Path) -> Result<Self, ProfileError> {
-        let named = |problem| ProfileError { path: Some(path.to_owned()), problem };
-        let text = read_secret(path).map_err(|error| named(format!("cannot be read: {error}")))?;
-        let mut profile = parse(text.expose_secret()).map_err(named)?;
-        if let (Some(Login::TokenFile(file)), Some(folder)) = (&mut profile.login, path.parent()) {
-            *file = folder.join(&*file);
-        }
+        let mut profile = parse_file(path, &read_file(path)?)?;
         if let Some(warning) = profile.exposure(path) {
             tracing::warn!("{warning}");
         }
+
+        // A pipe cannot be read twice. The path is absolute, because the process may change its directory.
+        if let Ok(path) = std::path::absolute(path)
+            && path.is_file()
+        {
+            let (tls, login) = (profile.tls.clone(), profile.login.clone());
+            profile.origin = Some(Box::new(Origin { path, tls, login }));
+        }
         Ok(profile)
+    }
+
+    /// The present text of the file that this profile was loaded from. None: there is no such file.
+    pub(crate) fn read_origin(&self) -> Result<Option<SecretString>, ProfileError> {
+        self.origin.as_ref().map(|origin| read_file(&origin.path)).transpose()
+    }
+
+    /// Returns this profile with the TLS settings and the login in a newer text of its file. None: they are the same.
+    pub(crate) fn updated_from(&self, text: &SecretString) -> Result<Option<Self>, ProfileError> {
+        let Some(origin) = &self.origin else { return Ok(None) };
+        let newer = parse_file(&origin.path, text)?;
+
+        // Secrets cannot be compared, so their texts are.
+        let as_text = |tls: &Option<Tls>, login: &Option<Login>| {
+            Self::default().tls(tls.clone()).login(login.clone()).to_toml()
+        };
+        let is_same = |a: SecretString, b: SecretString| a.expose_secret() == b.expose_secret();
+        let (mut updated, mut loaded) = (self.clone(), origin.clone());
+        if is_same(as_text(&self.tls, &None), as_text(&origin.tls, &None)) {
+            (updated.tls, loaded.tls) = (newer.tls.clone(), newer.tls);
+        }
+        if is_same(as_text(&None, &self.login), as_text(&None, &origin.login)) {
+            (updated.login, loaded.login) = (newer.login.clone(), newer.login);
+        }
+        updated.origin = Some(loaded);
+        Ok((!is_same(updated.to_toml(), self.to_toml())).then_some(updated))
     }
 
     /// Returns a warning if every user of this host may read a secret of this profile, which was loaded from `path`.
@@ -279,6 +322,22 @@ pub(crate) fn read_secret(path: &Path) -> io::Result<SecretString> {
     Ok(text.into())
 }
 
+fn read_file(path: &Path) -> Result<SecretString, ProfileError> {
+    read_secret(path).map_err(|error| ProfileError {
+        path: Some(path.to_owned()),
+        problem: format!("cannot be read: {error}"),
+    })
+}
+
+fn parse_file(path: &Path, text: &SecretString) -> Result<Profile, ProfileError> {
+    let mut profile = parse(text.expose_secret())
+        .map_err(|problem| ProfileError { path: Some(path.to_owned()), problem })?;
+    if let (Some(Login::TokenFile(file)), Some(folder)) = (&mut profile.login, path.parent()) {
+        *file = folder.join(&*file);
+    }
+    Ok(profile)
+}
+
 fn parse(text: &str) -> Result<Profile, String> {
     // A shell empties the target of `>` even if the command then fails. Such a file must not turn TLS off.
     if text.trim().is_empty() {
@@ -301,6 +360,7 @@ fn parse(text: &str) -> Result<Profile, String> {
         kafka_addresses: keys.take_list("kafka_addresses")?,
         tls: keys.take_tls()?,
         login: keys.take_login()?,
+        origin: None,
     };
     match keys.0.keys().next() {
         Some(unknown) => Err(format!("the key `{}` is unknown", unknown.escape_debug())),
@@ -388,6 +448,7 @@ mod tests {
                 certificate: Some(certificate),
             }),
             login: Some(Login::password("shop", format!("\"'''\\\n{SECRET}"))),
+            origin: None,
         }
     }
 

@@ -9,7 +9,7 @@ use crate::profile::read_secret;
 use crate::{ExposeSecret, Login};
 
 /// Fails if a token would travel without TLS. SCRAM needs none, since it reveals no password.
-pub(crate) fn of_login(login: Login, has_tls: bool) -> io::Result<Credentials> {
+pub(super) fn of_login(login: Login, has_tls: bool) -> io::Result<Credentials> {
     let source = match login {
         Login::Password { user, password } => {
             let mut random = [0; 32];

@@ -75,7 +75,12 @@ impl<T> Links<'_, T> {
             // All closes come before the next write, since the engine takes the unwritten bytes for withdrawn.
             for effect in self.effects.drain(..) {
                 match effect {
-                    Effect::Connect { link, address, .. } => self.sockets.connect(link, address),
+                    Effect::Connect { link, address, .. } => {
+                        if let Some(credentials) = self.sockets.security.reload() {
+                            self.engine.set_credentials(credentials);
+                        }
+                        self.sockets.connect(link, address);
+                    }
                     Effect::Send { link, bytes } => {
                         if let Some(socket) = self.sockets.get(link) {
                             socket.push(bytes);

@@ -1,9 +1,10 @@
 //! Sockets, TLS and name lookups, for the drivers of the engine. No thread is started here.
 
-pub(crate) mod credentials;
+mod credentials;
 pub(crate) mod input;
 pub(crate) mod links;
 mod outbox;
+pub(crate) mod security;
 pub(crate) mod socket;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 pub(crate) mod tls;

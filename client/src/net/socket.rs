@@ -9,6 +9,7 @@ use mio::{Interest, Registry};
 use socket2::SockRef;
 
 use super::outbox::{Ciphertext, PIECES_MAX, Plaintext};
+use super::security::Security;
 use super::tls::{Cipher, Connector};
 use crate::engine::{LinkId, Outgoing};
 
@@ -32,8 +33,7 @@ pub(crate) const SHORT_IO_REARMS: bool = cfg!(unix);
 pub(crate) struct Sockets {
     list: Vec<Socket>,
     registry: Arc<Registry>,
-    /// None: the client does not use TLS.
-    connector: Option<Connector>,
+    pub security: Security,
     /// Links that have failed. To be reported to the engine.
     failed: Vec<(LinkId, Failure)>,
 }
@@ -47,8 +47,8 @@ pub(crate) enum Failure {
 }
 
 impl Sockets {
-    pub(crate) fn new(registry: Arc<Registry>, connector: Option<Connector>) -> Self {
-        Self { list: Vec::new(), registry, connector, failed: Vec::new() }
+    pub(crate) fn new(registry: Arc<Registry>, security: Security) -> Self {
+        Self { list: Vec::new(), registry, security, failed: Vec::new() }
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Socket> {
@@ -68,7 +68,7 @@ impl Sockets {
     }
 
     fn try_connect(&mut self, link: LinkId, address: SocketAddr) -> io::Result<()> {
-        let cipher = self.connector.as_ref().map(Connector::begin).transpose()?;
+        let cipher = self.security.connector().map(Connector::begin).transpose()?;
         let mut stream = TcpStream::connect(address)?;
         let token = mio::Token(link.0 as usize);
         self.registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;

@@ -52,8 +52,8 @@ use crate::Error;
 use crate::clock::Clock;
 use crate::engine::{Accepted, Effect, Effects, Engine, LinkId, Monotonic, Now};
 use crate::net::links::Links;
+use crate::net::security::Security;
 use crate::net::socket::{ReadHalf, Sockets};
-use crate::net::tls::Connector;
 
 /// A timer that is no longer needed is moved if it would fire within this time, and otherwise stays. This is less than the 1 ms
 /// for which a batch gathers, so the timer of one batch also serves the next few, which saves their system calls.
@@ -148,11 +148,11 @@ impl Drop for SteppingGuard<'_> {
 }
 
 impl Shared {
-    pub(super) fn new(engine: Engine<Token>, poller: Poller, connector: Option<Connector>) -> Self {
+    pub(super) fn new(engine: Engine<Token>, poller: Poller, security: Security) -> Self {
         let core = Core {
             engine,
             effects: Vec::new(),
-            sockets: Sockets::new(Arc::clone(&poller.registry), connector),
+            sockets: Sockets::new(Arc::clone(&poller.registry), security),
             clock: Clock::new(),
             lookups: Vec::new(),
             notifications: Notifications::default(),

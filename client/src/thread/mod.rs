@@ -68,7 +68,7 @@ use crate::engine::time::nanos;
 use crate::engine::{
     Config, Connection, ConsumerConfig, Counters, Engine, Metrics, ObjectiveReport,
 };
-use crate::net::{credentials, tls};
+use crate::net::security::Security;
 use crate::{Compression, Durability, Error, Partitioner, PolledProducer, Profile, Session};
 
 /// A client of a cluster. Cheap to clone. End it with [`close`](Self::close), which returns the failures that the
@@ -376,9 +376,9 @@ impl Builder {
     /// # Errors
     /// If none does: the error names each address and the cause. Otherwise as [`connect_lazy`](Self::connect_lazy).
     pub fn connect(self) -> Result<Client, IoError> {
-        let (builder, connector) = self.prepare()?;
+        let (builder, security) = self.prepare()?;
         let listener = lookup::find_listener(&builder.config, builder.connect_timeout)?;
-        builder.start(connector, Some(listener))
+        builder.start(security, Some(listener))
     }
 
     /// Starts the client without waiting for a broker, for a program that may start before its brokers.
@@ -387,8 +387,8 @@ impl Builder {
     /// `InvalidInput` if there is no address, or one is not `host:port`. `InvalidData` if the profile cannot be used.
     /// Other kinds if the operating system refuses a thread or descriptors.
     pub fn connect_lazy(self) -> Result<Client, IoError> {
-        let (builder, connector) = self.prepare()?;
-        builder.start(connector, None)
+        let (builder, security) = self.prepare()?;
+        builder.start(security, None)
     }
 
     /// Creates a producer without a thread, which the application polls. It connects with its first record.
@@ -404,12 +404,12 @@ impl Builder {
                 "a polled producer has no `on_objective`: read its metrics",
             ));
         }
-        let (builder, connector) = self.prepare()?;
-        PolledProducer::new(builder.config, connector, builder.close_timeout)
+        let (builder, security) = self.prepare()?;
+        PolledProducer::new(builder.config, security, builder.close_timeout)
     }
 
-    /// Applies the profile, and checks the settings. Returns the settings for TLS, if the profile has any.
-    fn prepare(mut self) -> Result<(Self, Option<tls::Connector>), IoError> {
+    /// Applies the profile, and checks the settings.
+    fn prepare(mut self) -> Result<(Self, Security), IoError> {
         let profile = self
             .profile
             .clone()
@@ -418,10 +418,9 @@ impl Builder {
             self = profile.addresses.iter().fold(self, Self::address);
         }
         self.check_addresses()?;
-        if let Some(login) = profile.login {
-            self.config.credentials = Some(credentials::of_login(login, profile.tls.is_some())?);
-        }
-        Ok((self, profile.tls.as_ref().map(tls::Connector::new).transpose()?))
+        let (security, credentials) = Security::new(profile)?;
+        self.config.credentials = credentials.or(self.config.credentials);
+        Ok((self, security))
     }
 
     fn check_addresses(&self) -> Result<(), IoError> {
@@ -440,14 +439,14 @@ impl Builder {
     /// `first`: the bootstrap address to begin with, as configured and resolved.
     fn start(
         self,
-        connector: Option<tls::Connector>,
+        security: Security,
         first: Option<(String, SocketAddr)>,
     ) -> Result<Client, IoError> {
         let Self { config, listener, close_timeout, .. } = self;
         let delivery_max = Duration::from_nanos(config.producer.delivery_nanos_max);
         let poller = poller::Poller::new()?;
         let engine = Engine::new(config, crate::seed::fresh());
-        let shared = Arc::new(Shared::new(engine, poller, connector));
+        let shared = Arc::new(Shared::new(engine, poller, security));
         shared.lock().notifications.listener = listener;
         if let Some((name, address)) = first {
             lookup::report(&shared, &name, Ok(vec![address]));

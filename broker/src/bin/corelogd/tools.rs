@@ -250,7 +250,7 @@ fn rotation_advice(step: RotationStep, key: &Path) -> String {
             "Step 1 of 3: the key trusts a new authority beside the old one.\n{copy}\nGive all \
              clients both authorities from {authorities}; --profiles-only writes them into \
              profiles.\nFor Kafka's clients, put them into the file or setting that has the old \
-             authority.\nRun this command again only after both: the next step locks out each \
+             authority, and restart them.\nRun this command again only after both: the next step locks out each \
              broker and client that lacks the new one."
         ),
         RotationStep::SignWithNew => format!(

@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::Duration;
 
-use corelog::{Client, Position, Profile, Record};
+use corelog::{Client, Login, Position, Profile, Record};
 use corelog_broker::fatal::FatalReason;
 use corelog_broker::keys::testing::TestAuthority;
 use corelog_broker::{Broker, LocalCluster, init};
@@ -38,6 +39,16 @@ fn client(profile: &Profile, address: &str) -> Client {
 
 fn principal(profile: &Profile, address: &str) -> Result<String, corelog::Error> {
     Ok(client(profile, address).login()?.principal)
+}
+
+/// Starts the broker that `corelogd init` has set up in this folder.
+fn start_initialized(folder: &Path) -> Process {
+    Process::start(&folder.join("cluster/corelogd.toml"), |command| {
+        command
+            .current_dir(folder)
+            .envs([("CORELOG_SHARDS", "1"), ("CORELOG_FREE_BYTES_MIN", "0")]);
+        command.env("CORELOG_ADMIN_LISTEN", "off").env("CORELOG_KAFKA_LISTEN", "off")
+    })
 }
 
 #[test]
@@ -88,13 +99,9 @@ fn init_gives_a_cluster_whose_key_rotates_without_a_restart() {
     let again = refusal(&run_in(folder, &["init", &address]), FatalReason::Config);
     assert!(again.contains("exists, and a running cluster may need it"), "{again}");
 
-    let broker = Process::start(&folder.join("cluster/corelogd.toml"), |command| {
-        command
-            .current_dir(folder)
-            .envs([("CORELOG_SHARDS", "1"), ("CORELOG_FREE_BYTES_MIN", "0")]);
-        command.env("CORELOG_ADMIN_LISTEN", "off").env("CORELOG_KAFKA_LISTEN", "off")
-    });
-    let first = Profile::load(&profile).unwrap();
+    let broker = start_initialized(folder);
+    // This profile does not follow its file.
+    let first = Profile::from_toml(&fs::read_to_string(&profile).unwrap()).unwrap();
     assert_eq!(first.addresses, [address.as_str()]);
     assert_eq!(principal(&first, &address).unwrap(), "User:admin");
 
@@ -116,6 +123,42 @@ fn init_gives_a_cluster_whose_key_rotates_without_a_restart() {
             "the first profile has only the old authority"
         );
     }
+}
+
+#[test]
+fn running_client_survives_a_restart_after_the_key_and_its_password_were_rotated() {
+    let Some(directory) = real_directory() else { return };
+    let folder = directory.path();
+    let address = reserve_address().to_string();
+    succeed_in(folder, &["init", &address]);
+    let broker = start_initialized(folder);
+    let path = folder.join("admin.profile");
+    let running = client(&Profile::load(&path).unwrap(), &address);
+    running.admin().create_topic("t", 1).unwrap();
+    let mut consumer = running.consumer();
+    consumer.assign("t", 0, Position::Beginning);
+    let mut send_and_read = |value: &str| {
+        running.producer().send(&Record::to("t").value(value)).unwrap().wait().unwrap();
+        let record = consumer.next_record(PATIENCE).unwrap().expect("the record arrives");
+        assert_eq!(record.value(), Some(value.as_bytes()));
+    };
+    send_and_read("before");
+
+    let hour = Duration::from_secs(3_600);
+    running.admin().rotate_user("admin", "second", hour).unwrap();
+    let rotated = Profile::load(&path).unwrap().login(Some(Login::password("admin", "second")));
+    rotated.save(&folder.join("next.profile")).unwrap();
+    fs::rename(folder.join("next.profile"), &path).unwrap();
+    // A further rotation ends the first password at once, and keeps the one in the file.
+    client(&rotated, &address).admin().rotate_user("admin", "third", hour).unwrap();
+
+    drop(broker);
+    for _ in 1..=3 {
+        succeed_in(folder, &["rotate-key", "cluster/cluster.key", "--profile", "admin.profile"]);
+    }
+
+    let _broker = start_initialized(folder);
+    send_and_read("after");
 }
 
 /// The key is missing, empty or unreadable after the cluster has been secured.

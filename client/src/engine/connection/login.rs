@@ -119,6 +119,12 @@ impl Authenticator {
         Self { credentials, exchanges: 0, salted_password: None }
     }
 
+    pub(crate) fn set_credentials(&mut self, credentials: Credentials) {
+        self.credentials = Some(credentials);
+        // A new password may come with the old salt.
+        self.salted_password = None;
+    }
+
     pub(crate) fn set_salted_password(&mut self, salted_password: SaltedPassword) {
         self.salted_password = Some(salted_password);
     }

@@ -5,13 +5,18 @@ use corelog_protocol::scram::SaltedPassword;
 use crate::Error;
 use crate::engine::connection::link::{Link, LinkState};
 use crate::engine::connection::request_table::ControlRequest;
-use crate::engine::{Effects, Engine, LinkId};
+use crate::engine::{Credentials, Effects, Engine, LinkId};
 
 impl<T> Engine<T> {
     /// Supplies the result of PBKDF2 for the engine's password, which saves its first login some milliseconds. It is
     /// ignored if a broker names another salt or other iterations.
     pub fn set_salted_password(&mut self, salted_password: SaltedPassword) {
         self.context.authenticator.set_salted_password(salted_password);
+    }
+
+    /// Replaces the credentials for further logins, as after a rotation. They must be those of the same user.
+    pub fn set_credentials(&mut self, credentials: Credentials) {
+        self.context.authenticator.set_credentials(credentials);
     }
 
     /// Ends a login that the client itself cannot or must not continue.
