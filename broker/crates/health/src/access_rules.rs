@@ -1,11 +1,11 @@
 //! Rules about the names of certificates: a `tls.principal` that is not in force, and access rules that can never match.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_controller::State;
 use corelog_controller::access::CertificateNaming;
 use corelog_controller::state::NamingRefusal;
-use corelog_protocol::access::{Permission, Principal};
+use corelog_protocol::access::{Operations, Pattern, Permission, Principal, Rule, WILDCARD};
 
 use super::Condition;
 use super::report::Membership;
@@ -98,23 +98,97 @@ fn dead_rules(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
     Some(Found { condition: Condition::RuleNeverMatches, summary, advice })
 }
 
-/// Finds a Deny whose subject is probably reversed or cut short. A Deny for the usual form of the name settles the doubt.
+/// Finds a Deny whose subject is probably reversed or cut short. The doubt is settled if the usual form of the
+/// name is denied at least as much.
 fn doubtful_deny(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
     let naming = state.certificate_naming(own)?;
     let denies = || state.access().rules().filter(|rule| rule.permission == Permission::Deny);
-    let first_attributes: BTreeSet<&str> = denies()
-        .filter_map(|rule| Some(rule.principal.certificate_name()?.split_once(',')?.0))
-        .collect();
+    let mut by_first_attribute: BTreeMap<&str, Vec<&Rule>> = BTreeMap::new();
+    for rule in denies() {
+        if let Some((first, _)) =
+            rule.principal.certificate_name().and_then(|it| it.split_once(','))
+        {
+            by_first_attribute.entry(first).or_default().push(rule);
+        }
+    }
 
     let deny = denies().find(|rule| {
-        naming
-            .trailing_common_name(&rule.principal)
-            .is_some_and(|common_name| !first_attributes.contains(common_name))
+        naming.trailing_common_name(&rule.principal).is_some_and(|common_name| {
+            !is_settled(rule, by_first_attribute.get(common_name).map_or(&[], Vec::as_slice))
+        })
     })?;
     let summary = format!(
-        "a Deny names {:?}, which probably stops no client: a subject usually begins with its CN, and goes on",
+        "a Deny of {} on {} {:?} names {:?}, which probably stops no client: a subject usually begins with its CN, and goes on",
+        deny.operation,
+        deny.kind,
+        deny.pattern.to_string(),
         deny.principal.as_str()
     );
-    let advice = "add the Deny for the whole subject, as `openssl x509 -noout -subject -nameopt RFC2253` prints it";
+    let advice = "add the same Deny for the whole subject, as `openssl x509 -noout -subject -nameopt RFC2253` prints it";
     Some(Found { condition: Condition::RuleNeverMatches, summary, advice })
+}
+
+/// Whether the Denies in `usual` together stop the subject that `doubtful` means, wherever `doubtful` was meant to.
+fn is_settled(doubtful: &Rule, usual: &[&Rule]) -> bool {
+    let covering = usual.iter().filter(|rule| {
+        rule.kind == doubtful.kind
+            && covers(&rule.pattern, &doubtful.pattern)
+            && rule.host.is_none_or(|host| Some(host) == doubtful.host)
+            && has_all_attributes(&rule.principal, &doubtful.principal)
+    });
+    let denied =
+        covering.fold(Operations::NONE, |denied, rule| denied.union(rule.operation.into()));
+    denied.contains(doubtful.operation)
+}
+
+/// Whether `wide` matches every name that `narrow` does.
+fn covers(wide: &Pattern, narrow: &Pattern) -> bool {
+    match (wide, narrow) {
+        (Pattern::Literal(name), _) if **name == *WILDCARD => true,
+        (Pattern::Literal(_), _) => wide == narrow,
+        (Pattern::Prefixed(_), Pattern::Literal(name)) if **name == *WILDCARD => false,
+        (Pattern::Prefixed(_), _) => wide.matches(narrow.name()),
+    }
+}
+
+/// The same common name in another unit is another certificate.
+fn has_all_attributes(subject: &Principal, part: &Principal) -> bool {
+    let [subject, part] = [subject, part].map(|it| it.certificate_name().unwrap_or_default());
+    part.split(',').all(|wanted| subject.split(',').any(|attribute| attribute == wanted))
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_protocol::access::Operation::{self, All, Read, Write};
+    use corelog_protocol::access::ResourceKind;
+
+    use super::*;
+
+    const USUAL: &str = "CN=shop,OU=test,O=acme";
+
+    fn deny(name: &str, operation: Operation, topic: &str) -> Rule {
+        let principal = Principal::certificate(name).unwrap();
+        Rule::deny(principal, operation, ResourceKind::Topic, Pattern::from_text(topic))
+    }
+
+    #[test]
+    fn reversed_deny_is_settled_only_by_a_deny_that_covers_it() {
+        let reversed = deny("O=acme,OU=test,CN=shop", Write, "orders*");
+        let same = deny(USUAL, Write, "orders*");
+        for (usual, settles) in [
+            (same.clone(), true),
+            (deny(USUAL, All, "*"), true),
+            (deny(USUAL, Write, "ord*"), true),
+            (deny(USUAL, Read, "orders*"), false),
+            (deny(USUAL, Write, "other"), false),
+            (deny(USUAL, Write, "orders"), false),
+            (deny("CN=shop,OU=prod,O=acme", Write, "orders*"), false),
+            (Rule { kind: ResourceKind::Group, ..same.clone() }, false),
+            (Rule { host: Some([10, 0, 0, 1].into()), ..same.clone() }, false),
+        ] {
+            assert_eq!(is_settled(&reversed, &[&usual]), settles, "{usual:?}");
+        }
+        assert!(is_settled(&deny("CN=shop", Write, "orders"), &[&same]));
+        assert!(!is_settled(&deny("CN=shop", All, "orders"), &[&same]));
+    }
 }

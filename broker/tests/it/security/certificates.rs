@@ -223,6 +223,11 @@ fn deny_for_a_reversed_subject_is_a_finding_until_the_usual_order_is_denied_too(
     site.add(Permission::Deny, &reversed, "deny-test").unwrap();
     site.await_finding("rule_never_matches", Some(&reversed));
 
+    // The finding moves on to a topic that the Deny for the usual order leaves open.
+    site.add(Permission::Deny, &reversed, "short-name").unwrap();
     site.add(Permission::Deny, TEST, "deny-test").unwrap();
+    site.await_finding("rule_never_matches", Some("short-name"));
+
+    site.add(Permission::Deny, TEST, "short-name").unwrap();
     site.await_finding("rule_never_matches", None);
 }
