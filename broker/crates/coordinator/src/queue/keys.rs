@@ -22,8 +22,10 @@ use corelog_protocol::ids::Offset;
 use super::progress::Progress;
 use super::window::WaitingRecord;
 
-/// Estimate of the heap bytes of a key without cached records.
-const KEY_BYTES: usize = 200;
+/// Estimate of the heap bytes of a key without cached records: 56 bytes in `keys` and 16 in another tree, in half-full nodes.
+const KEY_BYTES: usize = 2 * (size_of::<(Hash, Key)>() + size_of::<(Offset, Hash)>());
+/// The same for a key's list of cached records, which counts as cache.
+const LIST_BYTES: usize = 2 * size_of::<(Hash, VecDeque<WaitingRecord>)>();
 /// Number of cached records from which a key counts as busy. Busy keys share half of the cache, which leaves room for quiet keys.
 const BUSY_KEY_RECORDS: usize = 16;
 
@@ -44,6 +46,8 @@ pub struct Keys {
     firsts: BTreeMap<Offset, Hash>,
     /// The starved keys, by [`Skipped::from`].
     starved: BTreeSet<(Offset, Hash)>,
+    /// The blocked records in memory. They are not part of [`Key`], because most keys have none. No list is empty.
+    cached: BTreeMap<Hash, VecDeque<WaitingRecord>>,
     scan: Scan,
     cached_bytes: usize,
     cached_bytes_max: usize,
@@ -53,7 +57,6 @@ pub struct Keys {
 struct Key {
     /// The record that may be delivered. `None`: the key is starved.
     first: Option<Offset>,
-    cached: VecDeque<WaitingRecord>,
     skipped: Option<Skipped>,
     /// The highest offset with this key so far.
     last: Offset,
@@ -93,8 +96,8 @@ impl Keys {
             return;
         }
         self.cached_bytes = 0;
-        for key in self.keys.values_mut() {
-            if let Some(next) = std::mem::take(&mut key.cached).front() {
+        for (hash, cached) in std::mem::take(&mut self.cached) {
+            if let Some((key, next)) = self.keys.get_mut(&hash).zip(cached.front()) {
                 key.skipped = Some(self.scan.skip(next.record.offset));
             }
         }
@@ -122,8 +125,7 @@ impl Keys {
         let key = match self.keys.entry(hash) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                let cached = VecDeque::new();
-                new.insert(Key { first: Some(offset), cached, skipped: None, last: offset });
+                new.insert(Key { first: Some(offset), skipped: None, last: offset });
                 self.firsts.insert(offset, hash);
                 return true;
             }
@@ -150,12 +152,14 @@ impl Keys {
         }
 
         // The record is blocked. Without room in the cache it stays in the log, and a later scan finds it.
-        let is_busy = key.cached.len() >= BUSY_KEY_RECORDS;
+        let cached_count = self.cached.get(&hash).map_or(0, VecDeque::len);
+        let list_bytes = if cached_count == 0 { LIST_BYTES } else { 0 };
+        let is_busy = cached_count >= BUSY_KEY_RECORDS;
         let bytes_max = if is_busy { self.cached_bytes_max / 2 } else { self.cached_bytes_max };
-        if self.cached_bytes + bytes <= bytes_max {
+        if self.cached_bytes + list_bytes + bytes <= bytes_max {
             let waiting = copy();
-            self.cached_bytes += waiting.record.heap_bytes();
-            key.cached.push_back(waiting);
+            self.cached_bytes += list_bytes + waiting.record.heap_bytes();
+            self.cached.entry(hash).or_default().push_back(waiting);
         } else {
             key.skipped = Some(self.scan.skip(offset));
         }
@@ -175,26 +179,30 @@ impl Keys {
 
     /// Moves a key on to its next unfinished record. Returns that record if it is cached.
     fn advance(&mut self, hash: Hash, progress: &Progress) -> Option<WaitingRecord> {
+        let next = std::iter::from_fn(|| self.take_cached(hash))
+            .find(|next| !progress.finished.contains(next.record.offset));
         let key = self.keys.get_mut(&hash)?;
-        while let Some(next) = key.cached.pop_front() {
-            self.cached_bytes -= next.record.heap_bytes();
-            let offset = next.record.offset;
-            if !progress.finished.contains(offset) {
-                if key.cached.capacity() > 4 * key.cached.len() {
-                    key.cached.shrink_to(2 * key.cached.len());
-                }
-                key.first = Some(offset);
-                self.firsts.insert(offset, hash);
-                return Some(next);
-            }
+        key.first = next.as_ref().map(|next| next.record.offset);
+        match (key.first, key.skipped) {
+            (Some(offset), _) => _ = self.firsts.insert(offset, hash),
+            (None, Some(skipped)) => _ = self.starved.insert((skipped.from, hash)),
+            (None, None) => _ = self.keys.remove(&hash),
         }
-        key.first = None;
-        key.cached = VecDeque::new();
-        match key.skipped {
-            Some(skipped) => _ = self.starved.insert((skipped.from, hash)),
-            None => _ = self.keys.remove(&hash),
+        next
+    }
+
+    /// Removes the oldest cached record of a key.
+    fn take_cached(&mut self, hash: Hash) -> Option<WaitingRecord> {
+        let cached = self.cached.get_mut(&hash)?;
+        let next = cached.pop_front()?;
+        self.cached_bytes -= next.record.heap_bytes();
+        if cached.is_empty() {
+            self.cached.remove(&hash);
+            self.cached_bytes -= LIST_BYTES;
+        } else if cached.capacity() > 4 * cached.len() {
+            cached.shrink_to(2 * cached.len());
         }
-        None
+        Some(next)
     }
 
     /// The offset from which a starved key needs the log. Keys that need an offset below `start` wait.

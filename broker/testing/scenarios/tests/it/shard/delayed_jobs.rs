@@ -1,5 +1,7 @@
 //! Backlogs of delayed jobs: the bytes that a queue reads for them, and the bound of its index.
 
+use std::ops::Range;
+
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
 use corelog_health::report::Fault;
@@ -303,6 +305,86 @@ fn sixteenth_of_a_million_jobs_fits_a_sixteenth_of_the_default_budget() {
 #[ignore = "takes long: .ci/long queues"]
 fn million_jobs_fit_the_default_budget() {
     assert_jobs_fit(1_000_000, FULL.memory_bytes);
+}
+
+/// The number of waiting keys, or of retries, that `LIMITS.md` promises.
+const KEYS_PROMISED: usize = 160_000;
+
+/// An empty queue with these settings, on a shard with the smallest default budget.
+fn empty_queue(settings: QueueSettings) -> Scene {
+    let mut world = World::with(1, |config| config.memory_bytes = FULL.memory_bytes);
+    let (client, partitions) = world.orders(1);
+    let (partition, settings) = (partitions[0], Some(settings));
+    let queue = QueueConfigure { partition, queue: "q".into(), settings, ..Default::default() };
+    // With order by key, the first attempt only makes the controller mark the topic.
+    world.call(client, 1, &queue);
+    world.pass(Nanos::from_secs(1));
+    assert_eq!(world.call(client, 1, &queue).kind, FrameKind::QueueDescribeReply);
+    Scene { world, client, partition, due_times: Vec::new(), delivered: Vec::new() }
+}
+
+impl Scene {
+    /// Appends a job for each number, which is also its key.
+    fn send_keyed(&mut self, keys: Range<usize>, delay_ms: u64) {
+        let due = (self.world.now.wall.0 + delay_ms as i64).to_string();
+        let headers = [Header { name: NOT_BEFORE_MS, value: Some(due.as_bytes()) }];
+        for keys in keys.collect::<Vec<_>>().chunks(500) {
+            let mut builder = BatchBuilder::new(1 << 20, 10_000);
+            for key in keys {
+                let (timestamp, key) = (self.world.now.wall.0, key.to_be_bytes());
+                let record =
+                    NewRecord { timestamp, key: Some(&key), value: None, headers: &headers };
+                builder.push(&record).unwrap();
+            }
+            self.world.commit(self.client, self.partition, builder.finish());
+        }
+    }
+
+    /// The offsets of the next jobs that come within half a minute.
+    fn next_offsets(&mut self) -> Vec<u64> {
+        for _ in 0..30 {
+            let jobs = self.fetch(Vec::new()).records;
+            if !jobs.is_empty() {
+                return jobs.iter().map(|job| job.offset.0).collect();
+            }
+            self.world.pass(Nanos::from_secs(1));
+        }
+        Vec::new()
+    }
+}
+
+#[test]
+fn due_job_passes_the_promised_number_of_delayed_keys() {
+    let mut scene = empty_queue(QueueSettings { order_by_key: true, ..Default::default() });
+    scene.send_keyed(0..KEYS_PROMISED, 24 * HOUR_MS);
+    scene.send_keyed(KEYS_PROMISED..KEYS_PROMISED + 1, 0);
+    assert_eq!(scene.next_offsets(), [KEYS_PROMISED as u64]);
+    assert_eq!(scene.world.consumer_faults(), []);
+}
+
+#[test]
+fn due_job_passes_the_promised_number_of_retries() {
+    let mut scene = empty_queue(QueueSettings::default());
+    scene.send_keyed(0..KEYS_PROMISED, 0);
+    let (mut random, mut released) = (Random::new(1), 0);
+    let mut reply = scene.fetch(Vec::new());
+    while reply.more || !reply.records.is_empty() {
+        released += reply.records.len();
+        let releases = reply.records.iter().map(|job| QueueAck {
+            lease: reply.lease,
+            first: job.offset,
+            count: 1,
+            action: AckAction::Release,
+            time_ms: (HOUR_MS + random.below(HOUR_MS)) as u32,
+            ..Default::default()
+        });
+        let releases = releases.collect();
+        reply = scene.fetch(releases);
+    }
+    assert_eq!(released, KEYS_PROMISED);
+
+    scene.send_keyed(KEYS_PROMISED..KEYS_PROMISED + 1, 0);
+    assert_eq!(scene.next_offsets(), [KEYS_PROMISED as u64]);
 }
 
 #[test]
