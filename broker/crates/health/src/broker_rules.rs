@@ -424,8 +424,9 @@ fn check_queue(round: &mut Round<'_>, fault: &Fault) {
                 "queue {name:?} of topic {topic} holds back {jobs} in partition {index}: its \
                  retries, delays and keys fill 32 MiB, or its part of its account's memory"
             );
-            let advice = "add partitions, raise `memory.shard_bytes`, or let the waiting jobs run: see \
-                `corelog queue describe` and `corelog queue release`";
+            // No setting raises the 32 MiB, and new partitions take none of the jobs that wait.
+            let advice = "see `corelog queue describe`; retry failed jobs now with `corelog queue release`, \
+                or remove waiting ones with `corelog queue cancel`";
             round.add(Condition::QueueStuck, format!("{topic}/{name}"), summary, advice);
         }
         Fault::DeadLettersStalled { name, topic, index } => {
