@@ -97,7 +97,8 @@ fn effect(key: ConfigKey) -> &'static str {
         }
         ConfigKey::MAX_MESSAGE_BYTES => {
             "The largest batch, after compression. Values above 15.8 MiB count as that, with a \
-             warning. Corelog's own client is also limited by `network.frame_bytes_max`."
+             warning. Corelog's own client is also limited by `network.frame_bytes_max`. The \
+             brokers' `log.message_bytes_max` replaces the default."
         }
         ConfigKey::MESSAGE_TIMESTAMP_TYPE => {
             "With `LogAppendTime`, readers get the time of the append as a record's timestamp."

@@ -61,7 +61,7 @@ impl AdminPort {
         let clients = Clients::new(broker, keyring.clone());
         let logins =
             keyring.clone().map(|keyring| Logins::new(keyring, Arc::clone(monitor.audit())));
-        let site = Arc::new(Site::new(address, config.admin.clone(), monitor, logins, clients));
+        let site = Arc::new(Site::new(address, config, monitor, logins, clients));
         let sampler = config.admin.console.then(|| sampler::start(Arc::clone(&site)));
         let _sampler = sampler.transpose().map_err(StartError::thread)?;
         let port = Self { address, listener: Arc::clone(&listener), _sampler };

@@ -8,7 +8,7 @@ use corelog::group::RankedGroup;
 use corelog::{Admin, BrokerId, TopicId};
 use corelog_controller::View;
 use corelog_controller::topic::Topic;
-use corelog_driver::config::AdminSettings;
+use corelog_driver::config::{AdminSettings, Config};
 use corelog_driver::monitor::Monitor;
 use corelog_health::report::Membership;
 
@@ -27,6 +27,8 @@ type Answers<T> = Vec<(BrokerId, Result<T>)>;
 pub struct Site {
     pub address: SocketAddr,
     pub settings: AdminSettings,
+    /// The `max.message.bytes` of a topic that sets none. None: the built-in default.
+    pub default_message_bytes_max: Option<u32>,
     pub monitor: Arc<Monitor>,
     /// None: the cluster has no key.
     pub logins: Option<Logins>,
@@ -45,14 +47,15 @@ pub struct Site {
 impl Site {
     pub fn new(
         address: SocketAddr,
-        settings: AdminSettings,
+        config: &Config,
         monitor: Arc<Monitor>,
         logins: Option<Logins>,
         clients: Clients,
     ) -> Self {
         Self {
             address,
-            settings,
+            settings: config.admin.clone(),
+            default_message_bytes_max: config.log.default_message_bytes_max(),
             monitor,
             logins,
             scans: Scans::new(&clients),

@@ -53,13 +53,13 @@ results! {
         actions: Actions,
     }
 
-    struct TopicView(topic: &Topic, row: TopicRow, has_quorum: bool, actions: Actions) {
+    struct TopicView(site: &Site, topic: &Topic, row: TopicRow, has_quorum: bool, actions: Actions) {
         #[serde(flatten)]
         row: TopicRow,
         /// The defaults of the main configs, and of those that are set.
-        config_defaults: BTreeMap<&'static str, &'static str> = ConfigKey::all()
+        config_defaults: BTreeMap<&'static str, String> = ConfigKey::all()
             .filter(|key| MAIN_CONFIGS.contains(&key.name()) || topic.configs.get(*key).is_some())
-            .map(|key| (key.name(), key.default_value()))
+            .map(|key| (key.name(), default_of(site, key)))
             .collect(),
         has_quorum: bool,
         /// The changes that the user may make.
@@ -135,12 +135,19 @@ pub struct TopicQuery {
     topic: String,
 }
 
+fn default_of(site: &Site, key: ConfigKey) -> String {
+    match (key, site.default_message_bytes_max) {
+        (ConfigKey::MAX_MESSAGE_BYTES, Some(bytes)) => bytes.to_string(),
+        _ => key.default_value().into(),
+    }
+}
+
 pub fn topic(site: &Arc<Site>, viewer: &Viewer, query: TopicQuery) -> Result<TopicView> {
     viewer.rights().require(Describe, ResourceKind::Topic, &query.topic)?;
     let topic = site.topic(&query.topic)?;
     let row = TopicRow::of(&topic, &*site.view()?, &Usage::load(site, viewer)?);
     let actions = actions::allowed(site, viewer, Target::Topic(&query.topic));
-    Ok(TopicView::of(&topic, row, site.has_quorum()?, actions))
+    Ok(TopicView::of(site, &topic, row, site.has_quorum()?, actions))
 }
 
 #[derive(Deserialize, JsonSchema)]

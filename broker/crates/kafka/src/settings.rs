@@ -34,6 +34,8 @@ pub struct Identity {
     pub has_logins: bool,
     /// Retention of a new topic whose creator names none. `None`: unlimited.
     pub default_retention_ms: Option<u64>,
+    /// The `max.message.bytes` of a topic that sets none. `None`: the built-in default.
+    pub default_message_bytes_max: Option<u32>,
     pub groups: GroupTimes,
 }
 

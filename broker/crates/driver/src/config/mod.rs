@@ -400,6 +400,7 @@ impl Config {
         within!(runtime.watchdog_ms, 1_000, 3_600_000);
         within!(runtime.stop_ms_max, 100, 3_600_000);
         within!(log.retention_ms, 0, 1 << 50);
+        within!(log.message_bytes_max, 0, i32::MAX as u64);
         within!(admin.series_max, 1, 100_000);
         within!(kafka.default_partitions, 1, u64::from(PARTITIONS_PER_TOPIC_MAX));
         within!(groups.heartbeat_interval_ms, 10, 60_000);

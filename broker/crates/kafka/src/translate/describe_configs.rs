@@ -96,7 +96,9 @@ pub(super) async fn describe_configs(
             resource_name: resource.resource_name,
             configs: configs
                 .into_iter()
-                .map(|config| describe(&view, config, include_synonyms, include_documentation))
+                .map(|config| {
+                    describe(broker, &view, config, include_synonyms, include_documentation)
+                })
                 .collect(),
         });
     }
@@ -186,7 +188,7 @@ fn configs_of(
             check_name(name)?;
             let topic = broker.topic_by_name(view, Operation::DescribeConfigs, name);
             let topic = topic.map_err(Failure::of_lookup)?;
-            Ok(topic_configs(view, &topic.configs).collect())
+            Ok(topic_configs(broker, view, &topic.configs).collect())
         }
         // The empty name stands for the values that were set for all brokers while they run. There are none.
         BROKER if name.is_empty() => Ok(Vec::new()),
@@ -199,7 +201,11 @@ fn configs_of(
 }
 
 /// Returns all configs of a topic, set or not.
-pub(super) fn topic_configs(view: &View, configs: &TopicConfigs) -> impl Iterator<Item = Config> {
+pub(super) fn topic_configs(
+    broker: &Broker,
+    view: &View,
+    configs: &TopicConfigs,
+) -> impl Iterator<Item = Config> {
     let pool = configs.pool().map(|_| ConfigKey::POOL);
     ConfigKey::all_of_kafka().chain(pool).filter_map(move |key| {
         let (value, source) = match configs.get(key) {
@@ -211,7 +217,7 @@ pub(super) fn topic_configs(view: &View, configs: &TopicConfigs) -> impl Iterato
                 let count = view.state().smallest_quorum().min(configs.listed_replicas_max());
                 (count.to_string(), Source::Default)
             }
-            None => (default_value(view, key), Source::Default),
+            None => default_of(broker, view, key),
         };
         Some(Config {
             name: key.name(),
@@ -225,12 +231,18 @@ pub(super) fn topic_configs(view: &View, configs: &TopicConfigs) -> impl Iterato
     })
 }
 
-fn default_value(view: &View, key: ConfigKey) -> String {
-    match key {
+/// The value of a topic that does not set this config.
+fn default_of(broker: &Broker, view: &View, key: ConfigKey) -> (String, Source) {
+    let configured = broker.identity().default_message_bytes_max;
+    if let (ConfigKey::MAX_MESSAGE_BYTES, Some(bytes)) = (key, configured) {
+        return (bytes.to_string(), Source::BrokerFile);
+    }
+    let value = match key {
         ConfigKey::MIN_INSYNC_REPLICAS => view.state().smallest_quorum().to_string(),
         ConfigKey::REMOTE_STORAGE_ENABLE => view.state().owns_bucket().to_string(),
         _ => key.default_value().into(),
-    }
+    };
+    (value, Source::Default)
 }
 
 fn read_only(
@@ -302,9 +314,9 @@ fn broker_configs(broker: &Broker, view: &View, node_id: &str) -> Result<Vec<Con
         read_only("log.retention.hours", Int, retention_source, retention_in(3_600_000)),
     ];
     for &(key, name) in BROKER_NAMES {
-        let (source, value) = match key {
-            ConfigKey::RETENTION_MS => (retention_source, retention_in(1).to_string()),
-            _ => (Source::Default, default_value(view, key)),
+        let (value, source) = match key {
+            ConfigKey::RETENTION_MS => (retention_in(1).to_string(), retention_source),
+            _ => default_of(broker, view, key),
         };
         configs.push(read_only(name, key.value_type(), source, value));
     }
@@ -339,6 +351,7 @@ pub(super) fn fixed_group_configs(broker: &Broker) -> [Config; 6] {
 }
 
 fn describe(
+    broker: &Broker,
     view: &View,
     config: Config,
     include_synonyms: bool,
@@ -355,7 +368,7 @@ fn describe(
     };
     DescribeConfigsResponseResourceResult {
         name: config.name.into(),
-        synonyms: if include_synonyms { synonyms(view, &config) } else { Vec::new() },
+        synonyms: if include_synonyms { synonyms(broker, view, &config) } else { Vec::new() },
         value: config.value,
         read_only,
         config_source: config.source as i8,
@@ -373,7 +386,7 @@ fn describe(
 }
 
 /// Lists the values that a config has at each level, the effective one first.
-fn synonyms(view: &View, config: &Config) -> Vec<DescribeConfigsResponseSynonym> {
+fn synonyms(broker: &Broker, view: &View, config: &Config) -> Vec<DescribeConfigsResponseSynonym> {
     let synonym = |name: &str, value, source: Source| DescribeConfigsResponseSynonym {
         name: name.into(),
         value,
@@ -384,7 +397,8 @@ fn synonyms(view: &View, config: &Config) -> Vec<DescribeConfigsResponseSynonym>
         synonyms.push(synonym(config.name, config.value.clone(), config.source));
     }
     if let Some(&(key, name)) = BROKER_NAMES.iter().find(|(key, _)| Some(*key) == config.key) {
-        synonyms.push(synonym(name, Some(default_value(view, key)), Source::Default));
+        let (value, source) = default_of(broker, view, key);
+        synonyms.push(synonym(name, Some(value), source));
     }
     synonyms
 }

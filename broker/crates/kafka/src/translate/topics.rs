@@ -79,7 +79,8 @@ pub(super) async fn create_topics(
     // The memory of the response is reserved before any topic is created.
     let lists_configs = broker.version() >= LISTS_CONFIGS_FROM;
     if lists_configs && let Ok(view) = &view {
-        let per_topic = CONFIG_BYTES * topic_configs(view, &TopicConfigs::default()).count();
+        let per_topic =
+            CONFIG_BYTES * topic_configs(broker, view, &TopicConfigs::default()).count();
         broker.reserve(per_topic * checked.iter().flatten().count()).await;
     }
     let changes = checked.iter().map(|topic| {
@@ -100,7 +101,7 @@ pub(super) async fn create_topics(
             let copies = view.state().new_topic_replicas();
             answer.replication_factor = new.configs.listed_replicas_max().min(copies.into()) as i16;
             if lists_configs {
-                answer.configs = Some(created_configs(view, &new.configs));
+                answer.configs = Some(created_configs(broker, view, &new.configs));
             }
             if let Some(id) = *id {
                 answer.topic_id = ids::topic_uuid(broker.identity().cluster, id);
@@ -231,11 +232,12 @@ fn sorted_assignments(topic: &CreateTopicsRequestCreatableTopic) -> Result<Vec<&
 }
 
 fn created_configs(
+    broker: &Broker,
     view: &View,
     configs: &TopicConfigs,
 ) -> Vec<CreateTopicsResponseCreatableTopicConfigs> {
     let mut created = Vec::new();
-    for config in topic_configs(view, configs) {
+    for config in topic_configs(broker, view, configs) {
         created.push(CreateTopicsResponseCreatableTopicConfigs {
             name: config.name.into(),
             value: config.value,

@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogSettings {
+    /// The `max.message.bytes` of topics that set none. 0: the built-in default.
+    pub message_bytes_max: u32,
     /// Retention of a new topic whose creator names none. 0: unlimited.
     pub retention_ms: u64,
     /// Size of a segment file. The first segments of a lane are smaller.
@@ -45,6 +47,7 @@ pub enum FlushMethod {
 impl Default for LogSettings {
     fn default() -> Self {
         Self {
+            message_bytes_max: 0,
             retention_ms: RETENTION_MS_DEFAULT,
             segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
             scrub_bytes_per_second: SCRUB_BYTES_DEFAULT,
@@ -73,5 +76,10 @@ impl LogSettings {
     /// Retention of a new topic whose creator names none. `None`: unlimited.
     pub fn default_retention_ms(&self) -> Option<u64> {
         (self.retention_ms > 0).then_some(self.retention_ms)
+    }
+
+    /// The operator's `max.message.bytes` for topics that set none. `None`: the built-in default.
+    pub fn default_message_bytes_max(&self) -> Option<u32> {
+        (self.message_bytes_max > 0).then_some(self.message_bytes_max)
     }
 }

@@ -14,6 +14,7 @@ use corelog_base::account::{Account, Tenant};
 use corelog_base::io::task::{Pending, Task};
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::limits::{BODY_BYTES_HARD, SLICE_WORK};
+use corelog_controller::topic::is_internal_name;
 use corelog_controller::{ConfigKey, RecordLimits, TimestampType, Topic};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchView, Compression, Delays, Effort, RecordSummary};
@@ -34,7 +35,8 @@ const NAMED_RECORDS_MAX: usize = 1_000;
 
 pub(crate) const BATCH_TOO_LARGE: Refusal = Refusal::new(
     ErrorCode::BatchTooLarge,
-    "the batch exceeds the topic's `max.message.bytes`, or an eighth of `memory.shard_bytes`; nothing was appended",
+    "the batch exceeds the topic's `max.message.bytes`, whose default is `log.message_bytes_max`, or an eighth of \
+     `memory.shard_bytes`; nothing was appended",
 );
 const UNPACKS_TOO_LARGE: Refusal = Refusal::new(
     ErrorCode::BatchTooLarge,
@@ -86,11 +88,16 @@ pub struct BatchRules {
 
 impl BatchRules {
     pub fn of(topic: &Topic, config: &ShardConfig) -> Self {
-        let mut bytes_max = (topic.batch_bytes_max() as usize).saturating_sub(KAFKA_PREFIX_BYTES);
-        // Raising `network.frame_bytes_max` also raises the default limit of topics.
-        if topic.configs.get(ConfigKey::MAX_MESSAGE_BYTES).is_none() {
-            bytes_max = bytes_max.max(config.frame_bytes_max);
-        }
+        let without_prefix = |bytes: u32| (bytes as usize).saturating_sub(KAFKA_PREFIX_BYTES);
+        // A low default must not stop the audit log.
+        let default =
+            config.log.default_message_bytes_max().filter(|_| !is_internal_name(&topic.name));
+        let bytes_max = match (topic.configs.get(ConfigKey::MAX_MESSAGE_BYTES), default) {
+            (Some(_), _) => without_prefix(topic.batch_bytes_max()),
+            (None, Some(bytes)) => without_prefix(bytes),
+            // Raising `network.frame_bytes_max` also raises the built-in default.
+            (None, None) => without_prefix(topic.batch_bytes_max()).max(config.frame_bytes_max),
+        };
         Self {
             bytes_max: bytes_max.min(storable_bytes_max(config)) as u32,
             requires_keys: topic.settings.cleanup.policy.compacts(),

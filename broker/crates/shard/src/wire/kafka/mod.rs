@@ -141,6 +141,7 @@ fn surroundings<'a>(
         listener,
         has_logins: config.security.is_some(),
         default_retention_ms: config.log.default_retention_ms(),
+        default_message_bytes_max: config.log.default_message_bytes_max(),
         groups: GroupTimes {
             session_timeout_ms: config.groups.session_timeout_ms,
             heartbeat_interval_ms: config.groups.heartbeat_interval_ms,

@@ -7,8 +7,8 @@ use corelog_health::report::Fault;
 use corelog_kafka::KafkaError;
 use corelog_kafka::codec::Records;
 use corelog_kafka::message::{
-    ProduceRequest, ProduceRequestPartition, ProduceRequestTopic, ProduceResponsePartition,
-    decode_response, encode_request,
+    MetadataRequest, MetadataRequestTopic, ProduceRequest, ProduceRequestPartition,
+    ProduceRequestTopic, ProduceResponsePartition, decode_response, encode_request,
 };
 use corelog_protocol::batch::{
     BATCH_HEADER_BYTES, BatchBuilder, BatchHeader, BatchView, Compression, NewRecord, put_varint,
@@ -415,6 +415,36 @@ fn limit_of_a_topic_counts_kafkas_prefix_in_both_protocols() {
             );
             assert_eq!(produce_native(&mut world, partition, &largest).offset(), Ok(Offset(1)));
         }
+    }
+}
+
+#[test]
+fn brokers_default_limits_a_topic_that_a_kafka_client_has_created_by_asking_for_it() {
+    for limit in [5_000_000, 5_000] {
+        let mut world = World::with(1, move |config| config.log.message_bytes_max = limit as u32);
+        let topic = MetadataRequestTopic { name: Some("t".into()), ..Default::default() };
+        let metadata = MetadataRequest {
+            topics: Some(vec![topic]),
+            allow_auto_topic_creation: true,
+            ..Default::default()
+        };
+        let client = world.connect_kafka(0);
+        world.send(client, &encode_request(&metadata, VERSION, 1, "test"));
+        world.pass(Nanos::from_secs(1));
+
+        let [largest, larger] = [0, 1].map(|excess| batch_of_len(limit - PREFIX_BYTES + excess));
+        assert_eq!(produce_kafka(&mut world, 0, &larger), Err(KafkaError::MESSAGE_TOO_LARGE));
+        assert_eq!(produce_kafka(&mut world, 0, &largest), Ok(0));
+    }
+}
+
+#[test]
+fn limit_of_a_topic_overrides_the_brokers_default() {
+    for (own, stored) in [("1000", Err(KafkaError::MESSAGE_TOO_LARGE)), ("9000", Ok(0))] {
+        let default = if stored.is_ok() { 1_000 } else { 9_000 };
+        let mut world = World::with(1, move |config| config.log.message_bytes_max = default);
+        create(&mut world, &[("max.message.bytes", own)]);
+        assert_eq!(produce_kafka(&mut world, 0, &batch_of_len(5_000)), stored);
     }
 }
 

@@ -500,6 +500,25 @@ fn broker_that_is_cut_off_gives_no_final_answer_about_a_topic() {
 }
 
 #[test]
+fn brokers_default_size_limit_is_described_as_a_static_broker_config() {
+    const BROKER_FILE: i8 = 4;
+    let mut world = World::with(2, |config| {
+        listen(config);
+        config.log.message_bytes_max = 5_000_000;
+    });
+    create(&mut world, &[]);
+    for (kind, resource, name) in
+        [(TOPIC, "t", "max.message.bytes"), (BROKER, "1", "message.max.bytes")]
+    {
+        let configs = describe(&mut world, kind, resource).configs;
+        let config = configs.iter().find(|config| config.name == name).unwrap();
+        assert_eq!((config.value.as_deref(), config.config_source), (Some("5000000"), BROKER_FILE));
+        let synonym = &config.synonyms[0];
+        assert_eq!((&*synonym.name, &synonym.value), ("message.max.bytes", &config.value));
+    }
+}
+
+#[test]
 fn error_message_names_the_config_that_is_wrong() {
     let mut world = lone_broker();
     let misspelled = new_topic("t", 1, 1, &[("retension.bytes", "5")]);
