@@ -239,7 +239,9 @@ impl Topic {
 
     /// How much of each partition stays on the disks if the cluster has a bucket. `None`: all of it.
     pub fn local_retention(&self) -> Option<LocalRetention> {
-        if self.configs.get(ConfigKey::REMOTE_STORAGE_ENABLE) == Some("false") {
+        // An admin chooses the bucket and may write to it, so the audit log must never be read from there.
+        let is_audit_log = *self.name == *AUDIT_TOPIC;
+        if is_audit_log || self.configs.get(ConfigKey::REMOTE_STORAGE_ENABLE) == Some("false") {
             return None;
         }
         let age_ms = match self.configs.integer(ConfigKey::LOCAL_RETENTION_MS) {

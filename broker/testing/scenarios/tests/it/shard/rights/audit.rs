@@ -7,15 +7,19 @@ use corelog_protocol::ErrorCode::{AccessDenied, InvalidTopic, UnknownTopic};
 use corelog_protocol::access::Membership;
 use corelog_protocol::access::Operation::{All, Create, Read, Write};
 use corelog_protocol::access::ResourceKind::{Cluster, Topic};
+use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{
-    AccessEdit, DeleteRecords, Hello, QueueConfigure, QueueSettings, TopicAlter, TopicChanges,
+    AccessEdit, BucketAction, BucketOperate, DeleteRecords, Hello, OffsetSearch, Offsets,
+    OffsetsQuery, OffsetsReply, QueueConfigure, QueueSettings, TopicAlter, TopicChanges,
     TopicCreate, TopicDelete, TopicDescribe, TopicList, TopicSettings,
 };
 use corelog_protocol::scram::Mechanism;
-use corelog_sim::scene::{World, batch, kafka_fetch, kafka_produce};
+use corelog_sim::scene::{ADMIN, World, batch, kafka_fetch, kafka_produce, security};
 
 use super::{MOMENT, Scene, contains, principal, refusal, with};
+use crate::shard::bucket::scene::{EVICTION, attachment};
+use crate::shard::data::fetch_of;
 
 /// Takes the events so far. Each is its port, principal, mechanism, operation, resource, result and rule.
 fn take_events(world: &mut World) -> Vec<String> {
@@ -154,6 +158,53 @@ fn only_an_admin_reads_the_audit_topic_and_only_the_key_changes_it() {
     let kafka = scene.kafka(0, "boss");
     scene.kafka_call(kafka, 9, &kafka_produce(AUDIT_TOPIC, 0, &batch("forged", 1)));
     assert_eq!(scene.stored(), before);
+}
+
+#[test]
+fn audit_log_stays_on_the_disks_whatever_an_admin_does_with_the_bucket() {
+    const BATCHES: u64 = 60;
+    let mut world = World::with(1, |config| {
+        config.security = Some(security());
+        (config.log.segment_bytes, config.frame_bytes_max) = (256 << 10, 64 << 10);
+    });
+    let (superuser, admin) = (world.superuser(0), world.user(0, ADMIN));
+    world.call(superuser, 1, &TopicDescribe { name: AUDIT_TOPIC.into() });
+    world.pass(MOMENT);
+    let audit = world.describe(superuser, AUDIT_TOPIC).places[0].partition;
+    let orders = world.create_topic(admin, "orders", 1).places[0].partition;
+    let administer = |world: &mut World, request: BucketOperate| {
+        world.ask(admin, 1, &request);
+        world.pass(EVICTION);
+        assert_eq!(refusal(&world.take_one(admin)), None);
+    };
+
+    administer(&mut world, attachment());
+    for _ in 0..BATCHES {
+        for partition in [audit, orders] {
+            world.commit(superuser, partition, &batch(&"x".repeat(20_000), 1));
+        }
+    }
+    administer(&mut world, BucketOperate::of(BucketAction::Checkpoint));
+    let local_start = |world: &mut World, partition| {
+        let search = Some(OffsetSearch::LocalStart);
+        let query = OffsetsQuery { partition, search, search_start: Offset(0) };
+        let reply = world.call(admin, 1, &Offsets { partitions: vec![query] });
+        OffsetsReply::decode(&reply.control).unwrap().partitions[0].offset_at
+    };
+    assert!(local_start(&mut world, orders) > Some(Offset(0)), "other records leave the disks");
+    assert_eq!(local_start(&mut world, audit), Some(Offset(0)));
+
+    // Nor can the admin shorten the log by giving up its objects.
+    world.bucket.names("lanes/").iter().for_each(|name| world.bucket.tamper(name, None));
+    administer(&mut world, BucketOperate::of(BucketAction::Verify));
+    administer(&mut world, BucketOperate::of(BucketAction::AcceptLoss));
+    for offset in 0..BATCHES {
+        world.ask(admin, 1, &fetch_of(&[(audit, offset)], 0, 0));
+        world.pass(MOMENT);
+        let reply = world.take_one(admin);
+        let (header, _) = Entries::new(&reply.payload).next().expect("a line").unwrap();
+        assert_eq!(header.base_offset, Offset(offset));
+    }
 }
 
 #[test]
