@@ -14,7 +14,7 @@ use corelog_driver::{StartError, random_u128};
 
 /// Name of the cluster key's file.
 pub const KEY_FILE: &str = "cluster.key";
-/// Name of the file with the certificates of the cluster's authorities, beside the key. Browsers and Prometheus need it.
+/// Name of the file with the certificates of the cluster's authorities, beside the key. Kafka's clients and Prometheus need it.
 pub const AUTHORITIES_FILE: &str = "ca.pem";
 /// Name of the first admin's profile.
 pub const PROFILE_FILE: &str = "admin.profile";
