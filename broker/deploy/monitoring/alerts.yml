@@ -201,6 +201,12 @@ groups:
         annotations:
           summary: "A broker drops events of the audit log. Run `corelog cluster status` for the next step."
           runbook: operating/findings.md#audit_dropped
+      - alert: CorelogLogLinesDropped
+        expr: max by (job) (max_over_time(corelog_health_findings{condition="log_lines_dropped"}[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A broker drops log lines. Run `corelog cluster status` for the next step."
+          runbook: operating/findings.md#log_lines_dropped
       - alert: CorelogOpenFilesScarce
         expr: max by (job) (corelog_health_findings{condition="open_files_scarce"}) > 0
         for: 5m

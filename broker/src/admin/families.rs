@@ -60,6 +60,7 @@ families! {
         PEER_REACHABLE [peer] "Whether this broker gets the reports of a broker.";
         PEER_CLOCK_OFFSET_SECONDS [peer] "Distance by which a broker's clock is ahead of this one's.";
         TOPICS [] "Topics of the cluster.";
+        STDERR_DROPPED_LINES_TOTAL [] "Log lines that were dropped because stderr was blocked or has failed.";
     }
 
     "latency" {

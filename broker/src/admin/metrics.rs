@@ -8,6 +8,7 @@ use corelog::ShardId;
 use corelog::cluster::HealingState;
 use corelog_driver::audit::AuditCounts;
 use corelog_driver::keys::Keyring;
+use corelog_driver::log_queue;
 use corelog_driver::monitor::{Results, shard_status};
 use corelog_health::Condition;
 use corelog_health::report::{BrokerReport, Disk};
@@ -78,6 +79,7 @@ fn write_health(page: &mut Exposition, results: &Results) {
         page.sample(&[("peer", id)], broker.clock_ahead_ms as f64 / 1e3);
     }
     page.family(families::TOPICS).sample(&[], view.state().topics().size());
+    page.family(families::STDERR_DROPPED_LINES_TOTAL).sample(&[], log_queue::dropped_lines());
 }
 
 fn write_pools(page: &mut Exposition, results: &Results) {

@@ -2,6 +2,7 @@
 //! it gracefully.
 
 mod audit;
+mod blocked_log;
 mod costly_batches;
 mod deployment;
 mod fallback;

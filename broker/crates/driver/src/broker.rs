@@ -57,7 +57,7 @@ use crate::process::monitor::Monitor;
 use crate::process::periodic_thread::PeriodicThread;
 use crate::process::start::{Prepared, Resources};
 use crate::process::start_error::StartError;
-use crate::process::{security, watchdog};
+use crate::process::{log_queue, security, watchdog};
 
 /// Interval at which the age of the data directories grows. A copy of a disk that is restored within this time may go
 /// unnoticed.
@@ -115,7 +115,9 @@ impl Driver {
         machine: impl Fn(ShardConfig) -> Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
     ) -> Result<Self, StartError> {
         // Each shard's thread moves on to its own core.
-        let _pin = HousekeepingPin::enter(&prepared.housekeeping_cores(config))?;
+        let housekeeping_cores = prepared.housekeeping_cores(config);
+        let _pin = HousekeepingPin::enter(&housekeeping_cores)?;
+        log_queue::pin_to(&housekeeping_cores);
         let shard_configs = shard_configs(config, &prepared)?;
         let Prepared {
             resources,

@@ -5,7 +5,7 @@
 //!
 //! - `executor` is the thread of one shard, with the loop around `step`.
 //! - `net` handles sockets and TLS, and `disk` files and directories.
-//! - `process` has the start, the signals, and the threads for health, audit and keys.
+//! - `process` has the start, the signals, and the threads for health, audit, keys and the log.
 //! - `config` reads the settings.
 //!
 //! The driver is the same with and without io_uring: `corelog_runtime` has the calls that differ.
@@ -40,7 +40,7 @@ pub use process::security::open_keyring;
 pub use process::signal::{StopRequest, StopSignal};
 pub use process::start::{LOCAL_CLUSTER_FILE, Prepared, check_sizing, prepare};
 pub use process::start_error::StartError;
-pub use process::{audit, fatal, monitor};
+pub use process::{audit, fatal, log_queue, monitor};
 
 /// Makes the data directories of a new broker from a bucket.
 pub mod restore {

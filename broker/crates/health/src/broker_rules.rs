@@ -286,6 +286,13 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
                 addresses, or make the topic __audit writable again";
             round.add(Condition::AuditDropped, id, summary, advice);
         }
+        Fault::LogLinesDropped { lines } => {
+            let summary =
+                format!("{} drops log lines: {lines} are lost since its start", round.broker(id));
+            let advice = "check the program that reads its stderr, such as journald or the \
+                container's logging driver, and the disk behind it";
+            round.add(Condition::LogLinesDropped, id, summary, advice);
+        }
         Fault::OpenFilesScarce { files, files_max } => {
             let summary = format!(
                 "{} keeps {files} files open, and its limit leaves {files_max} for them",

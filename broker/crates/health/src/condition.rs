@@ -57,6 +57,7 @@ conditions! {
     NamingNotInForce: "naming_not_in_force", Degraded;
     RuleNeverMatches: "rule_never_matches", Degraded;
     AuditDropped: "audit_dropped", Degraded;
+    LogLinesDropped: "log_lines_dropped", Degraded;
     ShareNearlyFull: "share_nearly_full", Degraded;
     ConnectionsRefused: "connections_refused", Degraded;
     ProducersEvicted: "producers_evicted", Degraded;

@@ -236,6 +236,10 @@ pub enum Fault {
         files: u64,
         files_max: u64,
     },
+    /// The process has just dropped log lines, because stderr did not take them. `lines` counts from its start.
+    LogLinesDropped {
+        lines: u64,
+    },
 }
 
 /// Why the transactions of an account stay in a lane's table.
@@ -372,6 +376,7 @@ variants!(Fault {
     41 => KeysNotReloaded { problem },
     42 => AuditDropped { dropped, unstored },
     43 => OpenFilesScarce { files, files_max },
+    47 => LogLinesDropped { lines },
     50 => TransactionOverdue { producer, topic, index },
     52 => TransactionsCrowd { lane, account, topic, cause },
     53 => ProducersOfAccountEvicted { lane, account },

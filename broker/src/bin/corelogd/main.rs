@@ -16,6 +16,7 @@ use corelog_broker::config::environment::PREFIX;
 use corelog_broker::config::{Config, ConfigError, Listen, LogFormat, NodeLayout};
 use corelog_broker::init::{KEY_FILE, PROFILE_FILE};
 use corelog_broker::{Broker, LocalCluster, StartError, StopRequest, StopSignal};
+use corelog_driver::log_queue;
 use sd_notify::NotifyState;
 use tracing::field::Field;
 use tracing_subscriber::filter::LevelFilter;
@@ -142,11 +143,12 @@ fn main() {
     let signal = StopSignal::block();
     let config = read_config(&arguments).unwrap_or_else(|error| refuse(&error));
 
+    let queue = log_queue::start().unwrap_or_else(|error| refuse(&StartError::thread(error)));
     let (filter, level) = tracing_subscriber::reload::Layer::new(level_of(&config));
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
+        .with_writer(move || queue)
         .with_ansi(std::io::stderr().is_terminal())
-        // A line that cannot be written is lost. Reporting that on stderr as well would end the process.
+        // The subscriber would print its own errors directly to stderr, which may block.
         .log_internal_errors(false);
     let lines = match config.log_format {
         LogFormat::Text => lines.boxed(),
@@ -157,6 +159,7 @@ fn main() {
 
     if arguments.check_config {
         check_config(&arguments, &config).unwrap_or_else(|error| refuse(&error));
+        log_queue::flush();
         say("The configuration is valid.");
         return;
     }
@@ -196,6 +199,7 @@ fn main() {
 
     broker.stop();
     tracing::info!("stopped");
+    log_queue::flush();
 }
 
 /// Checks all that a start would check, but for the data directories and the ports.
@@ -255,15 +259,19 @@ impl<S: tracing::Subscriber> Layer<S> for HideLibraryNoise {
 fn serve(config: &Config, status: &[String], signal: &StopRequest, reload: impl Fn()) {
     // Container runtimes merge stdout into the log, where a plain line would break the JSON.
     if config.log_format == LogFormat::Text {
-        status.iter().for_each(|line| say(line));
+        // On a terminal, these lines follow the log of the start.
+        log_queue::flush();
+        let lines = status.join("\n");
+        log_queue::with_timeout(move || say(&lines));
     }
-    notify(&[NotifyState::Ready, NotifyState::Status(&status.join(" "))]);
+    let status = status.join(" ");
+    log_queue::with_timeout(move || notify(&[NotifyState::Ready, NotifyState::Status(&status)]));
     let name = signal.wait(reload);
-    notify(&[NotifyState::Stopping]);
+    log_queue::with_timeout(|| notify(&[NotifyState::Stopping]));
     tracing::info!(signal = name, "stopping");
 }
 
-/// Reports to systemd, if that has started this process.
+/// Reports to systemd, if that has started this process. Blocks while its socket is full.
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "cannot notify systemd: check NOTIFY_SOCKET");
@@ -334,6 +342,7 @@ fn run_local_cluster(
 
     cluster.stop();
     tracing::info!("stopped");
+    log_queue::flush();
 }
 
 fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
@@ -405,16 +414,18 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
 
 /// Like [`refuse`], in the format of the log.
 fn refuse_start(config: &Config, error: &StartError) -> ! {
-    notify(&[NotifyState::Status(&error.to_string())]);
+    let status = error.to_string();
+    log_queue::with_timeout(move || notify(&[NotifyState::Status(&status)]));
     if config.log_format == LogFormat::Text {
         refuse(error);
     }
     tracing::error!(exit_code = error.exit_code(), "{error}");
+    log_queue::flush();
     exit(error.exit_code());
 }
 
 fn refuse(error: &StartError) -> ! {
-    eprintln!("{error}");
+    log_queue::write_last(error.to_string());
     exit(error.exit_code());
 }
 

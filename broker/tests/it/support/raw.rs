@@ -60,7 +60,7 @@ impl RawClient {
         self.call(&request, FrameKind::FetchReply).1
     }
 
-    fn call(&mut self, request: &[u8], kind: FrameKind) -> (Vec<u8>, Vec<u8>) {
+    pub fn call(&mut self, request: &[u8], kind: FrameKind) -> (Vec<u8>, Vec<u8>) {
         self.0.write_all(request).expect("sent");
         self.receive(kind)
     }

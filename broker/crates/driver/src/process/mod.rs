@@ -5,6 +5,7 @@
 pub mod audit;
 pub mod fatal;
 pub(crate) mod housekeeping;
+pub mod log_queue;
 pub mod monitor;
 pub(crate) mod periodic_thread;
 pub(crate) mod security;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::view::View;
 use corelog_health::observation::Depth;
 use corelog_health::report::{Fault, Membership};
@@ -16,6 +17,7 @@ use corelog_protocol::message::{Finding, HealthReply, Severity};
 use corelog_runtime::IoBackend;
 
 use super::audit::AuditLog;
+use super::log_queue::LogLosses;
 use super::periodic_thread::PeriodicThread;
 use super::security;
 use crate::config::Config;
@@ -56,6 +58,7 @@ pub struct Results {
     io_backend: &'static str,
     evaluated_at: Option<Instant>,
     open_files_fault: Option<Fault>,
+    log_losses: LogLosses,
 }
 
 /// Why there is no current result.
@@ -157,10 +160,17 @@ impl Monitor {
             report.faults.extend(security::faults(keyring, SystemTime::now()));
             report.faults.extend(self.audit.fault());
         }
+
+        // Brokers of release 0.5 would reject a report with this fault, so until the upgrade only this broker shows it.
+        let mut log_fault = results.log_losses.fault();
+        let is_known_to_all = facts.view.state().settings().version > CLUSTER_VERSION_0_5;
+        report.faults.extend(log_fault.take_if(|_| is_known_to_all));
         report.truncate();
         if !facts.linked.is_empty() {
             shards[0].send(Command::HealthReport(report.encode()));
         }
+        report.faults.extend(log_fault);
+
         let changes = results.evaluator.evaluate(&facts, report);
         let topic_loads = Some(results.reporter.topic_loads());
         let health = HealthReply { topic_loads, ..results.evaluator.reply() };

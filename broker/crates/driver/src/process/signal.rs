@@ -36,6 +36,7 @@ impl StopSignal {
                 let name = self.wait();
                 if name != RELOAD && !started.load(Ordering::SeqCst) {
                     tracing::info!(signal = name, "stopped during startup");
+                    super::log_queue::flush();
                     exit(0);
                 }
                 _ = sender.send(name);

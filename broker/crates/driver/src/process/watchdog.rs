@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use super::log_queue;
 use super::periodic_thread::PeriodicThread;
 
 const TICK: Duration = Duration::from_millis(500);
-/// Time for writing the last log lines before the abort.
-const LOG_WRITE_TIME: Duration = Duration::from_millis(200);
 
 /// A tick later than this means that the watchdog thread itself was delayed.
 const TICK_GAP: Duration = Duration::from_secs(2);
@@ -74,12 +73,13 @@ pub fn start(beats: Vec<Arc<AtomicU64>>, patience: Duration) -> std::io::Result<
         let stuck = watch.tick(now, beats.iter().map(|beat| beat.load(Ordering::Relaxed)));
         if let Some(shard) = stuck {
             let seconds = patience.as_secs();
-            // The log's reader may be the reason for the hang, so this thread must not wait for it.
-            std::thread::spawn(move || {
+            // A program that embeds the broker may log without the queue. Its log may then be the reason for the hang.
+            log_queue::with_timeout(move || {
                 tracing::error!(shard, seconds, "no heartbeat from shard: aborting the process");
-                eprintln!("Shard {shard} sent no heartbeat for {seconds} s: aborting.");
             });
-            std::thread::sleep(LOG_WRITE_TIME);
+            log_queue::write_last(format!(
+                "Shard {shard} sent no heartbeat for {seconds} s: aborting."
+            ));
             std::process::abort();
         }
         TICK

@@ -1,0 +1,237 @@
+//! The bounded queue between the threads that log and stderr, whose reader may stop at any time.
+//!
+//! A thread that logs never waits: if the queue is full, its line is dropped and counted. Only the thread `corelog-log`
+//! writes to stderr. A process that ends waits a limited time for the queued lines.
+//!
+//! `tracing-appender` does not fit. It bounds lines instead of bytes, only the owner of its guard can flush it, and that
+//! flush prints to stdout when the queue is full, which blocks if both streams share a pipe.
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use corelog_health::report::Fault;
+
+/// Memory of the queued lines: about 20,000 of them, or the largest burst of the audit log.
+const QUEUE_BYTES_MAX: usize = 4 << 20;
+
+/// Timeout for output that the process would like to complete before it goes on or ends.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long health reports dropped lines.
+const LOSS_REPORT: Duration = Duration::from_secs(60);
+
+/// There is one stderr, however many brokers the process runs.
+static STDERR: OnceLock<LogQueue> = OnceLock::new();
+
+/// Starts the thread that writes to stderr, and sends the messages of panics through it. Returns the writer for the
+/// subscriber of `tracing`.
+///
+/// # Errors
+/// If the thread cannot be started.
+pub fn start() -> io::Result<&'static LogQueue> {
+    let queue = LogQueue::start(io::stderr(), QUEUE_BYTES_MAX)?;
+    let queue = STDERR.get_or_init(|| queue);
+
+    // The default hook would overtake the queued lines, and a blocked stderr would keep the process from aborting.
+    std::panic::set_hook(Box::new(|panic| {
+        let thread = thread::current();
+        let mut text = format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>"));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            text = format!("{text}\nstack backtrace:\n{backtrace}");
+        }
+        write_last(text);
+    }));
+    Ok(queue)
+}
+
+/// Waits until the lines logged so far are written, or for a timeout.
+pub fn flush() {
+    if let Some(queue) = STDERR.get() {
+        queue.flush();
+    }
+}
+
+/// Writes the reason why the process ends behind the queued lines, even if the queue is full. Waits as [`flush`] does.
+pub fn write_last(mut line: String) {
+    line.push('\n');
+    match STDERR.get() {
+        Some(queue) => {
+            queue.push(line.as_bytes(), usize::MAX);
+            queue.flush();
+        }
+        None => with_timeout(move || _ = io::stderr().write_all(line.as_bytes())),
+    }
+}
+
+/// Runs `output`, which may block for ever, on a thread of its own. Waits for its end, or for a timeout.
+pub fn with_timeout(output: impl FnOnce() + Send + 'static) {
+    let (done, on_done) = mpsc::channel();
+    _ = thread::Builder::new().spawn(move || {
+        output();
+        _ = done.send(());
+    });
+    _ = on_done.recv_timeout(OUTPUT_TIMEOUT);
+}
+
+/// Lines since the start of the process that had no room in the queue, or that stderr has refused.
+pub fn dropped_lines() -> u64 {
+    STDERR.get().map_or(0, |queue| queue.counts.dropped_lines.load(Ordering::Relaxed))
+}
+
+/// Keeps the writing thread off the cores of the shards. It starts before those are known.
+pub(crate) fn pin_to(cores: &[usize]) {
+    if let Some(queue) = STDERR.get().filter(|_| !cores.is_empty()) {
+        _ = queue.orders.send(Order::Pin(cores.to_vec()));
+    }
+}
+
+/// Turns the count of dropped lines into a part of the health report.
+#[derive(Debug, Default)]
+pub(crate) struct LogLosses {
+    lines: u64,
+    grown_at: Option<Instant>,
+}
+
+impl LogLosses {
+    pub fn fault(&mut self) -> Option<Fault> {
+        let lines = dropped_lines();
+        if std::mem::replace(&mut self.lines, lines) != lines {
+            self.grown_at = Some(Instant::now());
+        }
+        (self.grown_at?.elapsed() < LOSS_REPORT).then_some(Fault::LogLinesDropped { lines })
+    }
+}
+
+/// The sending side. Each `write` takes one whole line, as the subscriber of `tracing` delivers it.
+#[derive(Debug)]
+pub struct LogQueue {
+    /// The channel is unbounded, so a send never waits. `counts` bounds it.
+    orders: Sender<Order>,
+    counts: Arc<Counts>,
+    bytes_max: usize,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    queued_bytes: AtomicUsize,
+    dropped_lines: AtomicU64,
+}
+
+enum Order {
+    Write(Box<[u8]>),
+    /// Answered when all earlier lines are written.
+    Flush(Sender<()>),
+    Pin(Vec<usize>),
+}
+
+impl LogQueue {
+    fn start(output: impl Write + Send + 'static, bytes_max: usize) -> io::Result<Self> {
+        let (orders, receiver) = mpsc::channel();
+        let counts = Arc::new(Counts::default());
+        let shared = Arc::clone(&counts);
+        let work = move || write_lines(&receiver, output, &shared, bytes_max);
+        thread::Builder::new().name("corelog-log".into()).spawn(work)?;
+        Ok(Self { orders, counts, bytes_max })
+    }
+
+    fn push(&self, line: &[u8], bytes_max: usize) {
+        let add = |queued: usize| Some(queued + memory_of(line)).filter(|sum| *sum <= bytes_max);
+        match self.counts.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add) {
+            Ok(_) => _ = self.orders.send(Order::Write(line.into())),
+            Err(_) => _ = self.counts.dropped_lines.fetch_add(1, Ordering::Relaxed),
+        }
+    }
+
+    fn flush(&self) {
+        let (done, on_done) = mpsc::channel();
+        _ = self.orders.send(Order::Flush(done));
+        _ = on_done.recv_timeout(OUTPUT_TIMEOUT);
+    }
+}
+
+impl Write for &LogQueue {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.push(line, self.bytes_max);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn memory_of(line: &[u8]) -> usize {
+    size_of::<Order>() + line.len()
+}
+
+fn write_lines(
+    orders: &Receiver<Order>,
+    mut output: impl Write,
+    counts: &Counts,
+    bytes_max: usize,
+) {
+    let mut reported_lines = 0;
+    for order in orders {
+        let line = match order {
+            Order::Write(line) => line,
+            Order::Flush(done) => {
+                _ = done.send(());
+                continue;
+            }
+            Order::Pin(cores) => {
+                _ = corelog_tuning::pin_thread(&cores);
+                continue;
+            }
+        };
+
+        let written = output.write_all(&line);
+        let queued_bytes = counts.queued_bytes.fetch_sub(memory_of(&line), Ordering::Relaxed);
+        if written.is_err() {
+            counts.dropped_lines.fetch_add(1, Ordering::Relaxed);
+            continue;
+        }
+
+        // The notice passes through the queue too, so it waits for room. It is an error, so that no log level hides it.
+        let lines = counts.dropped_lines.load(Ordering::Relaxed) - reported_lines;
+        if lines > 0 && queued_bytes <= bytes_max / 2 {
+            reported_lines += lines;
+            tracing::error!(lines, "dropped log lines: stderr was blocked, or has failed");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use super::*;
+
+    #[test]
+    fn blocked_output_bounds_the_queue_and_every_line_is_written_or_counted() {
+        const LINES: usize = 5_000;
+        const BYTES_MAX: usize = 100_000;
+        let (mut reader, writer) = io::pipe().unwrap();
+        let queue = LogQueue::start(writer, BYTES_MAX).unwrap();
+
+        for number in 0..LINES {
+            (&queue).write_all(format!("{number:0999}\n").as_bytes()).unwrap();
+            assert!(queue.counts.queued_bytes.load(Ordering::Relaxed) <= BYTES_MAX);
+        }
+        queue.push(b"the reason for the end\n", usize::MAX);
+        let dropped = queue.counts.dropped_lines.load(Ordering::Relaxed) as usize;
+        drop(queue);
+
+        let mut text = String::new();
+        reader.read_to_string(&mut text).unwrap();
+        let numbers: Vec<usize> = text.lines().filter_map(|line| line.parse().ok()).collect();
+        assert!(dropped > 0 && numbers.is_sorted());
+        assert_eq!(numbers.len() + dropped, LINES);
+        assert!(text.ends_with("\nthe reason for the end\n"));
+    }
+}
