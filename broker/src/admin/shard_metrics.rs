@@ -135,7 +135,7 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ("driver_tls_distrusted", "driver_tls_distrusted_total", "Connections closed because their \
         certificate is no longer trusted."),
     ("driver_tls_timed_out", "driver_tls_timed_out_total", "Connections closed because a TLS \
-        record stayed incomplete for 30 s."),
+        record made no progress for 30 s."),
 ];
 
 /// `shards`: the status counters of each shard.

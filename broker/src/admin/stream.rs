@@ -1,4 +1,5 @@
-//! One connection to the admin port, with or without TLS. Time limits cover all its bytes, however slowly they flow.
+//! One connection to the admin port, with or without TLS. The handshake and the request have one deadline, and
+//! the response has a timeout that progress restarts. Slow clients keep no other out, because `server` closes the oldest.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -9,8 +10,9 @@ use corelog_driver::Pace;
 use corelog_protocol::preamble::TLS_HANDSHAKE;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-/// Time limits for the TLS handshake and the request together, and for the response.
-const READ_TIME_MAX: Duration = Duration::from_secs(5);
+/// Deadline for the TLS handshake and the request together.
+const READ_TIME_MAX: Duration = Duration::from_secs(30);
+/// Timeout for a client that takes no byte of the response.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(30);
 
 pub enum Stream<'a> {
@@ -69,10 +71,10 @@ impl<'a> Stream<'a> {
     pub fn finish(self, response: &[u8]) -> io::Result<()> {
         match self {
             Self::Plain(timed) => {
-                TimedSocket::new(timed.socket, WRITE_TIME_MAX).write_all(response)
+                TimedSocket::for_response(timed.socket, WRITE_TIME_MAX).write_all(response)
             }
             Self::Tls(mut stream) => {
-                stream.sock = TimedSocket::new(stream.sock.socket, WRITE_TIME_MAX);
+                stream.sock = TimedSocket::for_response(stream.sock.socket, WRITE_TIME_MAX);
                 stream.write_all(response)?;
                 stream.conn.send_close_notify();
                 stream.flush()
@@ -94,11 +96,17 @@ impl Read for Stream<'_> {
 pub struct TimedSocket<'a> {
     socket: &'a TcpStream,
     deadline: Instant,
+    /// If present, each write moves the deadline this far ahead.
+    write_timeout: Option<Duration>,
 }
 
 impl<'a> TimedSocket<'a> {
     fn new(socket: &'a TcpStream, time_max: Duration) -> Self {
-        Self { socket, deadline: Instant::now() + time_max }
+        Self { socket, deadline: Instant::now() + time_max, write_timeout: None }
+    }
+
+    fn for_response(socket: &'a TcpStream, timeout: Duration) -> Self {
+        Self { write_timeout: Some(timeout), ..Self::new(socket, timeout) }
     }
 
     fn peek(&self, bytes: &mut [u8]) -> io::Result<usize> {
@@ -135,7 +143,12 @@ impl Read for TimedSocket<'_> {
 
 impl Write for TimedSocket<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.within_deadline(TcpStream::set_write_timeout, |mut socket| socket.write(bytes))
+        let count =
+            self.within_deadline(TcpStream::set_write_timeout, |mut socket| socket.write(bytes))?;
+        if let Some(timeout) = self.write_timeout {
+            self.deadline = Instant::now() + timeout;
+        }
+        Ok(count)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -125,28 +125,14 @@ fn connections_without_a_preamble_are_limited_and_closed_at_their_deadline() {
     let address = broker.address();
     let begin = Instant::now();
     let mut silent: Vec<TcpStream> = (0..4).map(|_| connect(address)).collect();
-    // The fifth connection exceeds the limit, and must be closed before the first one reaches its deadline.
-    assert!(is_ended(&mut connect(address)));
-    let fifth = begin.elapsed();
+    // A client at the same address displaces the oldest of them.
+    drop(greet(address));
     silent.iter_mut().for_each(|stream| assert!(is_ended(stream)));
-    assert!(begin.elapsed() >= fifth && begin.elapsed() > Duration::from_millis(500));
+    assert!(begin.elapsed() > Duration::from_millis(500));
     crate::support::eventually(PATIENCE, || {
         let refused = broker.counters().total("driver_preambles_refused");
-        (refused >= 5).then_some(()).ok_or(refused)
+        (refused >= 4).then_some(()).ok_or(refused)
     });
     drop(greet(address));
-    broker.stop();
-}
-
-#[test]
-fn connection_without_hello_is_closed_at_its_deadline() {
-    let Some((_directory, broker)) = start(|_| {}) else { return };
-    let begin = Instant::now();
-    let mut stream = connect(broker.address());
-    stream.write_all(&preamble()).expect("sent");
-    assert!(is_ended(&mut stream));
-    let waited = begin.elapsed();
-    assert!(waited >= Duration::from_secs(4), "{waited:?}");
-    assert_eq!(broker.counters().total("connections_timed_out"), 1);
     broker.stop();
 }

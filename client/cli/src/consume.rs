@@ -7,7 +7,7 @@ mod span;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use corelog::{Client, Consumer, ConsumerConfig, Error, Position};
+use corelog::{Client, ConsumeError, Consumer, ConsumerConfig, Error, FetchedBatch, Position};
 use corelog_admin::place::Place;
 use corelog_admin::transaction::held_back_warning;
 use format::Printer;
@@ -43,7 +43,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
     let printer = Printer::new(output.json, command);
     let is_watched = output.is_terminal() || command.follow;
     let mut left = command.count.unwrap_or(u64::MAX);
-    let mut last_batch_at = Instant::now();
+    let mut progress_at = Instant::now();
+    let mut partial_reads = 0;
     let mut new_partitions = NewPartitions::new(context, &partitions);
     while left > 0 && !spans.is_done() {
         if command.follow && command.partitions.is_empty() {
@@ -60,12 +61,17 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
             output.flush()?;
             spans.check_end_time(context, &client, command)?;
             drop_done(&mut consumer, command, &mut spans);
-            if !command.follow && last_batch_at.elapsed() > context.timeout {
+            let partial_reads_before =
+                std::mem::replace(&mut partial_reads, client.counters().partial_reads);
+            if partial_reads > partial_reads_before {
+                progress_at = Instant::now();
+            }
+            if !command.follow && progress_at.elapsed() > context.timeout {
                 return Err(stalled(command, &spans));
             }
             continue;
         };
-        last_batch_at = Instant::now();
+        progress_at = Instant::now();
         let end = spans.end_in(&batch);
         for record in batch.records() {
             if left == 0 || end.is_some_and(|end| record.offset.0 >= end) {
@@ -125,6 +131,21 @@ impl NewPartitions {
             }
         }
         self.looked_at = Instant::now();
+    }
+}
+
+/// Like [`Consumer::poll`], but the timeout restarts while an answer is arriving, as on a thin link.
+pub fn poll_while_receiving(
+    client: &Client,
+    consumer: &mut Consumer,
+    timeout: Duration,
+) -> Result<Option<FetchedBatch>, ConsumeError> {
+    loop {
+        let partial_reads = client.counters().partial_reads;
+        let batch = consumer.poll(timeout)?;
+        if batch.is_some() || client.counters().partial_reads == partial_reads {
+            return Ok(batch);
+        }
     }
 }
 

@@ -192,13 +192,16 @@ pub const FETCH_BYTES_MAX: u32 = 4 << 20;
 pub const TICK_MS: u64 = 1_000;
 /// Delay before a log is woken again if its deadline has passed while it waits for the disk.
 pub const LANE_WAKE_MS_MIN: u64 = 10;
-pub const HELLO_TICKS_MAX: u32 = 5;
-pub const FRAME_TICKS_MAX: u32 = 30;
-pub const SEND_TICKS_MAX: u32 = 30;
-/// Replaces both for a connection that holds much while its account is short of memory.
+/// Deadline for the TLS handshake, the hello and the login together.
+pub const LOGIN_TICKS_MAX: u32 = 30;
+/// Deadline for the handshake of a link that this broker has dialed.
+pub const DIAL_TICKS_MAX: u32 = 5;
+/// Timeout for a peer that leaves a frame incomplete, or its replies unread. Progress restarts it.
+pub const STALL_TICKS_MAX: u32 = 30;
+/// Replaces it for a connection that holds much while its account is short of memory.
 pub const LARGE_HOLDER_TICKS_MAX: u32 = 10;
 
-/// A frame that arrives at this rate or faster does not time out.
+/// A frame that arrives at this rate or faster does not time out, even while its account is short of memory.
 pub const FRAME_BYTES_PER_TICK_MIN: usize = 64 << 10;
 
 /// A connection is closed after this many frames: of unknown kind before the hello, and malformed ones after it.
@@ -264,7 +267,6 @@ const _: () = assert!(2 * (SLICE_WORK + BATCH_WORK_MAX) <= STEP_WORK_MAX);
 // In a turn, the waiting groups get a slice, and so do the requests before and after them.
 const _: () = assert!(3 * GROUP_SLICE_WORK <= STEP_WORK_MAX);
 const _: () = assert!(FETCH_BYTES_MAX as usize <= FRAME_BYTES_HARD);
-const _: () = assert!(HELLO_TICKS_MAX < FRAME_TICKS_MAX);
 const _: () = assert!(SHARD_MEMORY_BYTES_MIN >= 2 * SEND_BYTES_MAX);
 const _: () =
     assert!((CONNECTIONS_DEFAULT as usize) * FRAME_BYTES_PRE_HELLO <= SHARD_MEMORY_BYTES_DEFAULT);

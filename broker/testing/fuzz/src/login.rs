@@ -1,10 +1,11 @@
 //! Fuzzes the logins of a broker with a cluster key, in both protocols, and the client's side of SCRAM.
 //!
-//! The clients know a user's name, but no password. None of them may ever log in as that user, and each must be gone a few
-//! seconds later unless it has shown a token.
+//! The clients know a user's name, but no password. None of them may ever log in as that user, and each must be gone at the
+//! deadline of the login unless it has shown a token.
 
 use corelog_base::io::connection::Transport;
 use corelog_base::io::time::{Nanos, Wall};
+use corelog_base::limits::LOGIN_TICKS_MAX;
 use corelog_kafka::message::{ApiVersionsRequest, SaslAuthenticateRequest, SaslHandshakeRequest};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::{AuthResponse, Hello, Reauthenticate};
@@ -33,7 +34,7 @@ pub fn run(input: &[u8]) {
             assert!(frame.login().is_ok_and(|reply| reply.principal.starts_with("User:JWT=")));
         }
     }
-    world.pass(Nanos::from_secs(7));
+    world.pass(Nanos::from_secs(u64::from(LOGIN_TICKS_MAX) + 2));
     let open = [native, kafka].into_iter().filter(|client| !world.is_closed(*client)).count();
     assert!(open as u64 <= world.counter(0, "logins"));
     assert!(world.nodes[0].shard.is_idle());

@@ -8,13 +8,14 @@ use corelog_shard::event::Event;
 pub fn event_number(event: &Event) -> u64 {
     match event {
         Event::Start => 1,
-        Event::Opened { conn, .. } | Event::KafkaOpened { conn, .. } => {
-            2 + (u64::from(conn.index) << 8)
+        Event::Opened(accepted) | Event::KafkaOpened(accepted) => {
+            2 + (u64::from(accepted.conn.index) << 8)
         }
         Event::Received { conn, piece } => {
             3 + (u64::from(conn.index) << 8) + (u64::from(piece.len) << 32)
         }
         Event::Sent { conn } => 4 + (u64::from(conn.index) << 8),
+        Event::Progressed { conn } => 36 + (u64::from(conn.index) << 8),
         Event::Closed { conn } => 5 + (u64::from(conn.index) << 8),
         Event::Disk { op, .. } => 6 + (op.0 << 8),
         Event::FromShard { from, .. } => 7 + (u64::from(from.0) << 8),

@@ -7,9 +7,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use corelog_base::io::connection::{
-    CertificateNames, Conn, KeyHolder, ListenerName, RemoteAddr, Transport,
-};
+use corelog_base::io::connection::{CertificateNames, Conn, KeyHolder, RemoteAddr, Transport};
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder};
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::random::Random;
@@ -22,7 +20,7 @@ use corelog_protocol::ids::{ClusterId, Incarnation, PartitionId, ShardId};
 use corelog_protocol::message::{AccessChange, AccessEdit, Encoder, Hello};
 use corelog_protocol::produce::Produce;
 use corelog_shard::effect::{Effect, Effects};
-use corelog_shard::event::Event;
+use corelog_shard::event::{Accepted, Event};
 use corelog_shard::{SecurityConfig, Shard, ShardConfig};
 use corelog_sim::scene::{batch, produce_with, security, topic_create};
 
@@ -231,12 +229,8 @@ impl Rig {
 
     fn connect_with(&mut self, index: u32, transport: Transport) -> Conn {
         let conn = Conn { index, generation: 1 };
-        self.step(Event::Opened {
-            conn,
-            peer: RemoteAddr { address: [0; 16], port: 1 },
-            transport,
-            listener: ListenerName::MAIN,
-        });
+        let peer = RemoteAddr { address: [0; 16], port: 1 };
+        self.step(Event::Opened(Accepted::new(conn, peer, transport)));
         let hello = Encoder::new().encode(&Hello::new("cost"), 1).to_vec();
         self.receive(conn, &hello);
         self.run();

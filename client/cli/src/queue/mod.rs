@@ -16,6 +16,7 @@ use corelog_protocol::batch::Delays;
 use serde_json::{Value, json};
 
 use crate::consume::format::{header_object, insert, object};
+use crate::consume::poll_while_receiving;
 use crate::context::Context;
 use crate::failure::{Exit, Failure, Result, of_topic};
 use crate::operation::Runner;
@@ -250,7 +251,7 @@ fn peek(context: &Context, output: &mut Output, name: &Name, count: u32) -> Resu
         while let Some(first) = wanted.first() {
             let mut consumer = client.consumer();
             consumer.assign(&name.topic, partition, Position::Offset(first.offset));
-            let batch = consumer.poll(context.timeout)?;
+            let batch = poll_while_receiving(&client, &mut consumer, context.timeout)?;
             let batch = batch.ok_or_else(|| failure(Error::DeadlineExceeded { sent: false }))?;
             for record in batch.records() {
                 if let Ok(at) = wanted.binary_search_by_key(&record.offset, |it| it.offset) {

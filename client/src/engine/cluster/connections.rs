@@ -218,7 +218,13 @@ impl Context {
             return;
         }
         let open_nanos = match self.addresses.bootstrap.len() > 1 || self.cluster.is_known() {
-            true => OPEN_NANOS_OF_SEVERAL,
+            true => {
+                // If all addresses have failed, a congested link may be the reason, and needs longer.
+                let addresses =
+                    if self.cluster.is_known() { 1 } else { self.addresses.bootstrap.len() };
+                let rounds = self.connections[connection].failures as usize / addresses;
+                OPEN_NANOS_OF_SEVERAL << rounds.saturating_sub(1).min(2)
+            }
             false => OPEN_NANOS_MAX,
         };
         match self.new_link(connection, open_nanos, effects) {
@@ -288,12 +294,13 @@ impl Context {
 
     /// Time of the next connection attempt, suspicion, overdue answer or look for a newer token.
     pub(crate) fn next_wake_of_connections(&self) -> Option<Monotonic> {
+        let deadline_of = |link: &Link| link.next_deadline(self.config.request_nanos_max);
         let wake = |it: &ShardConnection| match &it.link {
             Some(link) => {
-                let second = it.second.as_ref().and_then(Link::next_deadline);
+                let second = it.second.as_ref().and_then(deadline_of);
                 [
                     self.next_suspicion(it),
-                    link.next_deadline(),
+                    deadline_of(link),
                     link.liveness.next_check(),
                     link.login.next_wake(),
                     second,

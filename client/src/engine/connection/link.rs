@@ -46,8 +46,11 @@ pub(crate) struct Link {
     pub session: Session,
     /// Deadline for the TCP connection and the hello.
     pub handshake_deadline: Monotonic,
-    /// Time of the last frame from the broker; initially the start of the connection.
+    /// Time of the last frame from the broker, or part of one; initially the start of the connection.
     last_contact: Monotonic,
+    /// Time of the last sign that the link is slow and not stuck. It restarts the timeouts of all requests, because on
+    /// a thin link they wait behind the bytes that are moving.
+    progress_at: Monotonic,
     /// Cluster id from the broker's hello.
     pub cluster: Option<ClusterId>,
     /// Positions in the outgoing byte stream: end of the bytes ordered to be sent, and of those taken by the socket.
@@ -114,6 +117,7 @@ impl Link {
             session: Session::default(),
             handshake_deadline,
             last_contact: now,
+            progress_at: Monotonic(0),
             cluster: None,
             ordered: 0,
             sent: 0,
@@ -147,8 +151,16 @@ impl Link {
     }
 
     /// Records that the socket has taken this many more bytes.
-    pub(crate) fn on_sent(&mut self, bytes: u64) {
+    pub(crate) fn on_sent(&mut self, now: Monotonic, bytes: u64) {
         self.sent = self.sent.saturating_add(bytes).min(self.ordered);
+        // A socket with room takes bytes even if the broker hangs. A full one takes more only as the broker reads.
+        if self.sent < self.ordered {
+            self.on_progress(now);
+        }
+    }
+
+    pub(crate) fn on_progress(&mut self, now: Monotonic) {
+        self.progress_at = now;
     }
 
     /// Records a frame from the broker.
@@ -157,21 +169,28 @@ impl Link {
         self.liveness.suspected_at = None;
     }
 
-    /// Deadline of the oldest unanswered request, or of the handshake.
-    pub(crate) fn next_deadline(&self) -> Option<Monotonic> {
+    /// Whether a part of a frame has arrived, and the rest is missing.
+    pub(crate) fn is_within_frame(&self) -> bool {
+        !self.input.is_empty()
+    }
+
+    /// Deadline of the oldest unanswered request, or of the handshake. `request_nanos_max`: the timeout of a request.
+    pub(crate) fn next_deadline(&self, request_nanos_max: u64) -> Option<Monotonic> {
         match self.state {
-            LinkState::Open => self.requests.first_deadline(),
+            LinkState::Open => {
+                Some(self.requests.first_deadline()?.max(self.progress_at.after(request_nanos_max)))
+            }
             _ => Some(self.handshake_deadline),
         }
     }
 
     /// Whether an answer or the handshake is overdue.
-    pub(crate) fn is_overdue(&mut self, now: Monotonic) -> bool {
+    pub(crate) fn is_overdue(&mut self, now: Monotonic, request_nanos_max: u64) -> bool {
         if self.state == LinkState::Open {
             self.requests.forget_answered();
         }
         // The hello is a request too, but its answer deadline may be later than that of the handshake.
-        self.next_deadline().is_some_and(|deadline| deadline <= now)
+        self.next_deadline(request_nanos_max).is_some_and(|deadline| deadline <= now)
     }
 
     pub(crate) fn is_suspect(&self) -> bool {
@@ -190,7 +209,7 @@ impl Link {
         if self.state != LinkState::Open {
             return Some(last.after(suspect_nanos));
         }
-        let oldest = self.next_deadline()?;
+        let oldest = self.requests.first_deadline()?;
         let due = Monotonic(oldest.0.saturating_sub(request_nanos_max));
         Some(due.max(last).after(suspect_nanos))
     }

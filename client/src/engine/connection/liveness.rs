@@ -2,6 +2,9 @@
 
 use crate::engine::step::time::Monotonic;
 
+/// The longest pause between two attempts to replace a link that the broker calls slow, in periods.
+const SLOW_PERIODS_MAX: u32 = 8;
+
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
     /// The broker's name for the link, from its hello. 0: none.
@@ -17,6 +20,8 @@ pub(crate) struct Liveness {
     period_end: Option<Monotonic>,
     /// Periods that have passed since the last bytes.
     periods: u32,
+    /// No second link is opened before `periods` has reached this number.
+    slow_periods: u32,
     /// Planned timer. Received bytes do not move it, so a busy link never makes the driver set another one.
     check_at: Option<Monotonic>,
 }
@@ -24,7 +29,16 @@ pub(crate) struct Liveness {
 impl Liveness {
     pub(crate) fn on_received(&mut self, now: Monotonic, ordered: u64) {
         (self.received_at, self.ordered_then) = (now, ordered);
-        (self.period_end, self.periods) = (None, 0);
+        (self.period_end, self.periods, self.slow_periods) = (None, 0, 0);
+    }
+
+    /// The broker has refused a second link. Further ones come less often, since their handshakes share the thin link.
+    pub(crate) fn on_only_slow(&mut self) {
+        self.slow_periods = self.periods.saturating_add(self.periods.min(SLOW_PERIODS_MAX));
+    }
+
+    pub(crate) fn may_replace(&self) -> bool {
+        self.periods >= self.slow_periods
     }
 
     /// Begins a period with this end, unless one is running.

@@ -136,10 +136,10 @@ impl<T> Engine<T> {
         let Self { context: cx, producer, .. } = self;
         let Some(connection) = cx.connections.find_link(id) else {
             let seconds = cx.connections.iter_mut().filter_map(|it| it.second.as_mut());
-            return seconds.filter(|it| it.id == id).for_each(|it| it.on_sent(bytes));
+            return seconds.filter(|it| it.id == id).for_each(|it| it.on_sent(cx.now, bytes));
         };
         let Some(link) = cx.connections[connection].link.as_mut() else { return };
-        link.on_sent(bytes);
+        link.on_sent(cx.now, bytes);
         while let Some(link) = cx.connections[connection].link.as_mut()
             && let Some(&batch) = link.unanswered.front()
             && batch.end <= link.sent
@@ -157,6 +157,7 @@ impl<T> Engine<T> {
         self.context.close_second(connection, effects);
         self.context.counters.bytes_received += bytes.len() as u64;
         let frame_bytes_max = self.context.config.frame_bytes_max as u32;
+        let is_within_tls_record = bytes.is_empty();
         // An answer can end this link, and the connection may already have a new one.
         while let Some(link) = &mut self.context.connections[connection].link
             && link.id == id
@@ -167,7 +168,16 @@ impl<T> Engine<T> {
                 _ => HELLO_REPLY_BYTES_MAX,
             };
             let outcome = match link.next_frame(&mut bytes, bytes_max) {
-                Ok(None) => return,
+                Ok(None) => {
+                    if link.state == LinkState::Open
+                        && (is_within_tls_record || link.is_within_frame())
+                    {
+                        link.on_contact(self.context.now);
+                        link.on_progress(self.context.now);
+                        self.context.counters.partial_reads += 1;
+                    }
+                    return;
+                }
                 Ok(Some(frame)) => self.on_frame(connection, frame, effects),
                 Err(error) => {
                     tracing::debug!(%error, "invalid frame");
@@ -221,7 +231,11 @@ impl<T> Engine<T> {
         let in_flight = requests.finish(header.correlation).ok_or("answer without a request")?;
         match &in_flight.request {
             Request::Hello | Request::Reauthenticate => {}
-            Request::Produce(request) => link.produce_bytes -= request.bytes,
+            Request::Produce(request) => {
+                link.produce_bytes -= request.bytes;
+                // The later batches may still be in the socket's buffer, where the client cannot see them move.
+                link.on_progress(self.context.now);
+            }
             Request::Fetch(_) => link.fetches -= 1,
             Request::Control(_) | Request::Watch | Request::Superseded => {}
         }

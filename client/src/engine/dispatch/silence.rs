@@ -49,7 +49,8 @@ impl Context {
     }
 
     pub(crate) fn check_silence<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
-        if self.connections[connection].second.as_mut().is_some_and(|it| it.is_overdue(self.now)) {
+        let second = self.connections[connection].second.as_mut();
+        if second.is_some_and(|it| it.is_overdue(self.now, self.config.request_nanos_max)) {
             self.fail_second(connection, NO_ANSWER, effects);
         }
         let at = &mut self.connections[connection];
@@ -64,7 +65,7 @@ impl Context {
             // A change that waits for the pong is not sent yet, so another broker can take it.
             let holds_requests =
                 at.broker == self.cluster.metadata_broker && !at.control_requests.is_empty();
-            if at.second.is_none() {
+            if at.second.is_none() && link.liveness.may_replace() {
                 self.open_second(connection, effects);
             }
             if holds_requests {
@@ -122,7 +123,12 @@ impl Context {
     ) {
         match (refusal.code, refusal.retry_after_ms) {
             // The first link is only slow, and the address works. A connection limit comes with a time to retry.
-            (ErrorCode::Overloaded, 0) => self.close_second(connection, effects),
+            (ErrorCode::Overloaded, 0) => {
+                if let Some(link) = &mut self.connections[connection].link {
+                    link.liveness.on_only_slow();
+                }
+                self.close_second(connection, effects);
+            }
             _ => self.fail_second(connection, &refusal.message, effects),
         }
     }

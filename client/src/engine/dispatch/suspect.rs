@@ -13,7 +13,7 @@ impl<T> Engine<T> {
         for connection in 0..self.context.connections.len() {
             self.suspect_if_silent(connection);
             if let Some(link) = &mut self.context.connections[connection].link
-                && link.is_overdue(self.context.now)
+                && link.is_overdue(self.context.now, self.context.config.request_nanos_max)
             {
                 tracing::debug!("closing the connection: an answer is overdue");
                 self.context.note_link_failure(connection, NO_ANSWER);

@@ -33,7 +33,8 @@ pub struct Config {
     pub reconnect_nanos_min: u64,
     /// Longest delay between two connection attempts. At most 250 ms while the member of a group waits for its coordinator.
     pub reconnect_nanos_max: u64,
-    /// Maximum time without an answer to a request. After it the connection is closed. Default 30 s.
+    /// Maximum time without an answer to a request. After it the connection is closed. It restarts while the
+    /// connection moves a large frame in either direction, or gets acknowledgments. Default 30 s.
     pub request_nanos_max: u64,
     /// Time without a word from a broker that owes an answer, after which the client suspects it and asks another
     /// broker for the current leaders. Default 500 ms.

@@ -35,6 +35,9 @@ pub struct Counters {
     pub bytes_saved: u64,
     /// Bytes received over all connections.
     pub bytes_received: u64,
+    /// Reads of a socket that have left an answer incomplete. While this grows, a consumer without records is not
+    /// stalled, but on a slow link.
+    pub partial_reads: u64,
     /// Connection attempts, including failed ones.
     pub connects: u64,
     /// Connections that went silent and were replaced by a second one.

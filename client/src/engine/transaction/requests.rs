@@ -19,6 +19,9 @@ use crate::{Error, ErrorCode, Refusal};
 
 /// Maximum time for one attempt. Brokers hold a request for up to 3 s. The next attempt goes to the leader known by then.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+/// An attempt gets this much more time for each byte of its batches, which suffices at 80 kbit/s. Otherwise a thin link
+/// would carry copy after copy of a large write, and none in time.
+const ATTEMPT_NANOS_PER_BYTE: u64 = 100_000;
 /// Pauses between the attempts.
 const BACKOFF: Backoff =
     Backoff { first: Nanos::from_millis(10), longest: Nanos::from_millis(500) };
@@ -87,7 +90,15 @@ impl<D: Driver> Requests<D> {
         &self,
         request: AdminRequest,
     ) -> impl Future<Output = Result<AdminReply, Error>> + use<D> {
-        self.driver.request(request, self.time_left().min(ATTEMPT_MAX))
+        let mut time_max = ATTEMPT_MAX;
+        if let AdminRequest::Transaction { request, .. } = &request
+            && let TransactionMessage::Write(write) = &**request
+        {
+            let bytes: usize =
+                write.batches.iter().flat_map(|batch| &batch.bytes).map(Vec::len).sum();
+            time_max += Duration::from_nanos(bytes as u64 * ATTEMPT_NANOS_PER_BYTE);
+        }
+        self.driver.request(request, self.time_left().min(time_max))
     }
 
     /// Waits before another attempt. Returns false if the deadline or the end of the client allows none.

@@ -222,7 +222,7 @@ impl Default for NetworkSettings {
             connections_max: CONNECTIONS_DEFAULT,
             connections_per_address_max: CONNECTIONS_PER_ADDRESS_DEFAULT,
             preambles_per_address_max: 256,
-            preamble_ms_max: 5_000,
+            preamble_ms_max: 30_000,
         }
     }
 }

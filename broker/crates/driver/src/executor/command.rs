@@ -67,6 +67,8 @@ pub enum Command {
         protocol: Protocol,
         peer: SocketAddr,
         transport: Transport,
+        /// Time that the connection has spent at the gate.
+        handshake: std::time::Duration,
     },
     /// From the gate: the end of this shard's connection attempt.
     Dialed(DialId, Option<Stream>),

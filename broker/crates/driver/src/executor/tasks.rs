@@ -30,7 +30,7 @@ use crate::net::dial::dial_loop;
 use crate::net::further_ports::ListenerNames;
 use crate::net::gate::GateHandle;
 use crate::net::readiness;
-use crate::net::serve::{close_distrusted, close_stalled_loop};
+use crate::net::serve::{check_progress_loop, close_distrusted};
 use crate::process::audit::AuditLog;
 
 /// Interval of a shard's heartbeats to the watchdog.
@@ -98,10 +98,8 @@ pub async fn run(setup: Setup) {
         spawn(shrink_pool_loop(Rc::clone(&core))),
         spawn(heartbeat_loop(setup.heartbeats)),
         spawn(report_loop(Rc::clone(&core), shard, setup.reports)),
+        spawn(check_progress_loop(Rc::clone(&core))),
     ];
-    if core.with(|inner| inner.gate.is_some()) {
-        tasks.push(spawn(close_stalled_loop(Rc::clone(&core))));
-    }
     core.deliver(Event::Start);
     tasks.push(spawn(sample_loop(Rc::clone(&core))));
 
@@ -180,8 +178,8 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         Command::DiskQuotasMeasured(quotas) => core.deliver(Event::DiskQuotasMeasured { quotas }),
         Command::SyncMeasured(out_of_sync) => core.deliver(Event::SyncMeasured { out_of_sync }),
         Command::HealthEvaluated(reply) => core.deliver(Event::HealthEvaluated { reply }),
-        Command::Admit { stream, protocol, peer, transport } => {
-            core.with(|inner| inner.open(stream, protocol, peer, transport))
+        Command::Admit { stream, protocol, peer, transport, handshake } => {
+            core.with(|inner| inner.open(stream, protocol, peer, transport, handshake))
         }
         Command::Dialed(dial, stream) => core.with(|inner| inner.on_dialed(dial, stream)),
         Command::Verified(conn, verdict) => core.deliver(Event::Verified { conn, verdict }),

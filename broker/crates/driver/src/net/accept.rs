@@ -19,7 +19,7 @@ use super::gate::{Arrival, GateHandle};
 use super::open_files::ConnectionLimits;
 use crate::config::Config;
 use crate::executor::clock;
-use crate::executor::core::{Core, Inner, Life};
+use crate::executor::core::{Core, Life};
 use crate::executor::mail::Mail;
 
 /// TCP keepalive: the kernel probes a connection that has been idle for this long. A host that lost power sends no FIN,
@@ -36,6 +36,9 @@ const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
 /// Pause before a socket is offered again to a gate that is behind.
 const GATE_PAUSE: Duration = Duration::from_millis(1);
+
+const DISPLACED: &str = "too many connections without a preamble, and this address has the most: \
+    see `network.preambles_per_address_max` and the limit of open files";
 
 /// The protocol of a listening socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,7 +85,6 @@ pub async fn accept_loop(
     core.with(|inner| inner.listeners.push(listener));
 
     let gate = core.with(|inner| inner.gate.clone());
-    let mut accepted: u64 = 0;
     loop {
         let result = watched.accept().await;
         yield_if_due().await;
@@ -113,23 +115,12 @@ pub async fn accept_loop(
                     continue;
                 }
                 let (per_address, total) = (config.preambles_per_address_max, config.preambles_max);
-                let register =
-                    |inner: &mut Inner| inner.preambles.register(peer.ip(), per_address, total);
-                if !core.with(register) {
-                    refuse(
-                        &core,
-                        peer,
-                        "too many connections without a preamble: see \
-                         `network.preambles_per_address_max` and the limit of open files",
-                    );
-                    continue;
-                }
+                let number =
+                    core.with(|inner| inner.preambles.register(peer.ip(), per_address, total));
                 let core = Rc::clone(&core);
-                let number = accepted;
-                accepted += 1;
                 spawn(async move {
                     let preamble =
-                        read_preamble(&core, number, stream, config.preamble_time_max).await;
+                        read_preamble(&core, number, peer, stream, config.preamble_time_max).await;
                     core.with(|inner| inner.preambles.unregister(number, peer.ip()));
                     match preamble {
                         Ok((preamble, socket)) => route(&core, preamble, socket, peer, config),
@@ -190,6 +181,7 @@ impl From<String> for PreambleFailure {
 async fn read_preamble(
     core: &Core,
     number: u64,
+    peer: SocketAddr,
     mut stream: Socket,
     time_max: Duration,
 ) -> Result<(Preamble, OwnedFd), PreambleFailure> {
@@ -198,11 +190,8 @@ async fn read_preamble(
     let mut deadline = sleep(time_max);
     let refused = |reason: &str| Err(PreambleFailure::Refused(reason.into()));
     poll_fn(|cx| {
-        let dead = core.with(|inner| {
-            inner.preambles.set_task(number, cx.waker());
-            inner.life() == Life::Dead
-        });
-        if dead {
+        let is_pending = core.with(|inner| inner.preambles.set_task(number, peer.ip(), cx.waker()));
+        if core.life() == Life::Dead {
             return Poll::Ready(refused("the broker is stopping"));
         }
         while have < PREAMBLE_BYTES {
@@ -215,6 +204,7 @@ async fn read_preamble(
                 }
                 Poll::Ready(Ok(count)) => have += count,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error.to_string().into())),
+                Poll::Pending if !is_pending => return Poll::Ready(refused(DISPLACED)),
                 Poll::Pending => {
                     return Pin::new(&mut deadline)
                         .poll(cx)

@@ -21,6 +21,10 @@ pub const TRANSFER_BYTES_MAX: usize = 128 << 10;
 /// Connections in the lingering close at the same time. They count towards no other limit.
 const LINGERING_MAX: usize = 256;
 
+/// While the incomplete TLS records of a shard take more memory, only a complete record counts as progress.
+/// Their bytes belong to no account, so the shard cannot tell who causes the shortage.
+const INCOMPLETE_RECORD_BYTES_MAX: usize = 2 << 20;
+
 /// Where the next bytes of a connection go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
@@ -122,6 +126,8 @@ pub struct Connection {
     encrypted_sends: u32,
     /// Bytes of the TLS buffers that the memory pool counts as used.
     counted_bytes: usize,
+    /// Bytes have moved without an event for the shard, since the last [`Connections::take_progress`].
+    has_progressed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,6 +150,7 @@ impl Connection {
             tls,
             encrypted_sends: 0,
             counted_bytes: 0,
+            has_progressed: false,
         }
     }
 
@@ -171,7 +178,10 @@ impl Connection {
             None => input.receive(socket, target),
         };
         match result {
-            Ok(count) => Received::Bytes(count),
+            Ok(count) => {
+                self.has_progressed |= count == 0;
+                Received::Bytes(count)
+            }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Received::Nothing,
             Err(_) => Received::Ended,
         }
@@ -232,6 +242,7 @@ impl Connection {
             let taken = SocketWriter::new(&self.socket).write_vectored(slices)?;
             bytes_left -= taken;
             *sent += advance(&mut self.queue, taken, memory);
+            self.has_progressed = !self.queue.is_empty();
             if taken < total {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
@@ -249,7 +260,11 @@ impl Connection {
         let Some(tls) = &mut self.tls else { return Ok(()) };
         let mut bytes_left = TRANSFER_BYTES_MAX;
         loop {
-            tls.send(&self.socket, calls)?;
+            let mut writer = SocketWriter::new(&self.socket);
+            let result = tls.send(&mut writer);
+            *calls += writer.calls();
+            self.has_progressed |= writer.has_written() && result.is_err();
+            result?;
             *sent += std::mem::take(&mut self.encrypted_sends);
             if self.queue.is_empty() || bytes_left == 0 {
                 return Ok(());
@@ -478,14 +493,36 @@ impl Connections {
         found
     }
 
-    /// Closes the connections in which more than `stalls_max` calls have found the same incomplete TLS record. Time in
-    /// which the shard does not read is not counted. Returns the number of closed connections.
+    /// Returns the connections with progress since the last call, and lets those with unsent bytes try again.
+    ///
+    /// The kernel announces room in a socket only when much of it is free, which takes a thin link too long.
+    pub fn take_progress(&mut self) -> Vec<Conn> {
+        let mut progressed = Vec::new();
+        let mut sending = Vec::new();
+        for (index, entry) in (0..).zip(&mut self.entries) {
+            let Some(connection) = &mut entry.connection else { continue };
+            let conn = Conn { index, generation: entry.generation };
+            progressed.extend(std::mem::take(&mut connection.has_progressed).then_some(conn));
+            sending.extend(connection.has_queue().then_some(conn));
+        }
+        sending.into_iter().for_each(|conn| self.push_transfer(conn));
+        progressed
+    }
+
+    /// Closes the connections in which more than `stalls_max` calls have found an incomplete TLS record, and no progress.
+    /// Time in which the shard does not read is not counted. Returns the number of closed connections.
     pub fn close_stalled(&mut self, stalls_max: u32) -> u64 {
+        let sessions =
+            self.entries.iter().filter_map(|entry| entry.connection.as_ref()?.tls.as_ref());
+        let incomplete_bytes: usize = sessions.map(|tls| tls.incomplete_bytes()).sum();
+        let may_be_slow = incomplete_bytes <= INCOMPLETE_RECORD_BYTES_MAX;
+
         let mut stalled = Vec::new();
         for (index, entry) in (0..).zip(&mut self.entries) {
             if let Some(connection) = &mut entry.connection
                 && connection.reading != Reading::Paused
-                && connection.tls.as_mut().is_some_and(|tls| tls.count_stall() > stalls_max)
+                && let Some(tls) = &mut connection.tls
+                && tls.count_stall(may_be_slow && connection.has_progressed) > stalls_max
             {
                 stalled.push(Conn { index, generation: entry.generation });
             }

@@ -1,5 +1,8 @@
 //! Connections that have not sent their preamble yet. They are limited in total and by address, and an abort ends them.
+//!
+//! A client sends its preamble at once. So at a limit the oldest connection makes way, and slow ones keep no client out.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::task::Waker;
@@ -8,45 +11,69 @@ use std::task::Waker;
 #[derive(Debug, Default)]
 pub struct PendingPreambles {
     count: usize,
-    by_address: BTreeMap<IpAddr, u32>,
-    /// Wakers of the tasks that read a preamble, by the number of their connection.
-    tasks: BTreeMap<u64, Waker>,
+    next_number: u64,
+    /// The wakers of the tasks that read the preambles, by the number of their connection. No inner map is empty.
+    by_address: BTreeMap<IpAddr, BTreeMap<u64, Waker>>,
 }
 
 impl PendingPreambles {
-    /// Counts a new connection. Returns false if it exceeds a limit.
-    pub fn register(&mut self, address: IpAddr, per_address_max: u32, max: usize) -> bool {
-        if self.count >= max {
-            return false;
+    /// Returns the number of a new connection. At a limit it displaces the oldest one of the address that has the most.
+    pub fn register(&mut self, address: IpAddr, per_address_max: u32, max: usize) -> u64 {
+        let own = self.by_address.get_key_value(&address);
+        let mut crowded = own.filter(|(_, tasks)| tasks.len() >= per_address_max as usize);
+        if crowded.is_none() && self.count >= max {
+            let all = self.by_address.iter();
+            crowded = all.max_by_key(|(_, tasks)| (tasks.len(), Reverse(tasks.keys().next())));
         }
-        let count = self.by_address.entry(address).or_default();
-        let is_allowed = *count < per_address_max;
-        *count += u32::from(is_allowed);
-        self.count += usize::from(is_allowed);
-        is_allowed
+        let oldest = crowded.and_then(|(address, tasks)| Some((*tasks.keys().next()?, *address)));
+        if let Some(task) = oldest.and_then(|(number, address)| self.unregister(number, address)) {
+            task.wake();
+        }
+
+        self.next_number += 1;
+        self.count += 1;
+        self.by_address.entry(address).or_default().insert(self.next_number, Waker::noop().clone());
+        self.next_number
     }
 
-    /// Remembers the task that reads the preamble of a connection.
-    pub fn set_task(&mut self, connection: u64, waker: &Waker) {
-        self.tasks.insert(connection, waker.clone());
+    /// Remembers the task that reads the preamble of a connection. Returns false if the connection was displaced.
+    pub fn set_task(&mut self, number: u64, address: IpAddr, waker: &Waker) -> bool {
+        let task = self.by_address.get_mut(&address).and_then(|tasks| tasks.get_mut(&number));
+        task.map(|task| task.clone_from(waker)).is_some()
     }
 
     /// Called when the preamble has arrived, or the connection has ended.
-    pub fn unregister(&mut self, connection: u64, address: IpAddr) {
+    pub fn unregister(&mut self, number: u64, address: IpAddr) -> Option<Waker> {
+        let tasks = self.by_address.get_mut(&address)?;
+        let task = tasks.remove(&number)?;
         self.count -= 1;
-        self.tasks.remove(&connection);
-        if let Some(count) = self.by_address.get_mut(&address) {
-            *count -= 1;
-            if *count == 0 {
-                self.by_address.remove(&address);
-            }
+        if tasks.is_empty() {
+            self.by_address.remove(&address);
         }
+        Some(task)
     }
 
     /// Wakes all tasks, so that they see the end of the shard.
     pub fn wake_all(&mut self) {
-        for waker in std::mem::take(&mut self.tasks).into_values() {
-            waker.wake();
+        for task in self.by_address.values_mut().flat_map(BTreeMap::values_mut) {
+            std::mem::replace(task, Waker::noop().clone()).wake();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_table_displaces_the_oldest_connection_of_the_address_with_the_most() {
+        let [quiet, flooding, new] = [1, 2, 3].map(|host| IpAddr::from([127, 0, 0, host]));
+        let mut preambles = PendingPreambles::default();
+        let all = [quiet, flooding, flooding, new]
+            .map(|address| (preambles.register(address, 8, 3), address));
+
+        let are_pending =
+            all.map(|(number, address)| preambles.set_task(number, address, Waker::noop()));
+        assert_eq!(are_pending, [true, false, true, true]);
     }
 }

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::memory::{Memory, Piece};
-use corelog_base::limits::{FRAME_TICKS_MAX, RECEIVE_BYTES, TICK_MS};
+use corelog_base::io::time::Nanos;
+use corelog_base::limits::{RECEIVE_BYTES, STALL_TICKS_MAX, TICK_MS};
 use corelog_keys::Keyring;
 use corelog_runtime::{Reactor, Socket, sleep, spawn, yield_if_due};
-use corelog_shard::event::Event;
+use corelog_shard::event::{Accepted, Event};
 
 use super::accept::Protocol;
 use super::connections::{
@@ -25,8 +26,8 @@ use super::tls::is_still_trusted;
 use crate::executor::clock;
 use crate::executor::core::{Core, Inner, Life};
 
-/// Ticks between two searches for incomplete TLS records. Each search visits all connections of the shard.
-const STALL_SEARCH_TICKS: u32 = 5;
+/// Ticks between two checks of the progress. Each check visits all connections of the shard.
+const PROGRESS_CHECK_TICKS: u32 = 2;
 
 impl Inner {
     /// Registers an accepted connection. The preamble of a native connection was read.
@@ -36,18 +37,21 @@ impl Inner {
         protocol: Protocol,
         peer: SocketAddr,
         transport: Transport,
+        handshake: Duration,
     ) {
         let peer = remote_addr(peer);
         let listener = self.listener_names.of_socket(&stream.socket);
+        let handshake = Nanos::from_millis(handshake.as_millis() as u64);
+        let accepted = |conn| Accepted { conn, peer, transport, listener, handshake };
         self.start_connection(stream, |conn| match protocol {
-            Protocol::Native => Event::Opened { conn, peer, transport, listener },
-            Protocol::Kafka => Event::KafkaOpened { conn, peer, transport, listener },
+            Protocol::Native => Event::Opened(accepted(conn)),
+            Protocol::Kafka => Event::KafkaOpened(accepted(conn)),
         });
     }
 
     /// Registers an accepted connection of a broker without a cluster key.
     pub fn open_plain(&mut self, socket: OwnedFd, protocol: Protocol, peer: SocketAddr) {
-        self.open(Stream::plain(socket), protocol, peer, Transport::Plain);
+        self.open(Stream::plain(socket), protocol, peer, Transport::Plain, Duration::ZERO);
     }
 
     /// Reports a connection to another broker, whose preamble was sent. `None`: the attempt has failed.
@@ -103,15 +107,22 @@ pub async fn close_distrusted(core: Rc<Core>, keyring: Arc<Keyring>) {
     }
 }
 
-/// Gives an incomplete TLS record the time limit of an incomplete frame. It holds memory of the budget as well, but the
-/// shard has not seen its bytes.
-pub async fn close_stalled_loop(core: Rc<Core>) {
+/// Tells the shard of the progress that it cannot see: in long sends, and within TLS records.
+///
+/// An incomplete TLS record also gets the timeout of an incomplete frame here. It holds memory of the budget as well, but
+/// the shard has not seen its bytes.
+pub async fn check_progress_loop(core: Rc<Core>) {
     while core.life() != Life::Dead {
-        sleep(Duration::from_millis(TICK_MS) * STALL_SEARCH_TICKS).await;
-        core.with(|inner| {
+        sleep(Duration::from_millis(TICK_MS) * PROGRESS_CHECK_TICKS).await;
+        let progressed = core.with(|inner| {
             inner.counters.tls_timed_out +=
-                inner.connections.close_stalled(FRAME_TICKS_MAX / STALL_SEARCH_TICKS);
+                inner.connections.close_stalled(STALL_TICKS_MAX / PROGRESS_CHECK_TICKS);
+            inner.connections.take_progress()
         });
+        for conn in progressed {
+            core.deliver(Event::Progressed { conn });
+            yield_if_due().await;
+        }
     }
 }
 

@@ -44,7 +44,7 @@ pub struct Tls {
     session: Session,
     /// Ciphertext that rustls has not seen. Starts at a record, and has no capacity when it is empty.
     unread: Vec<u8>,
-    /// Calls of [`Self::count_stall`] since the last complete record.
+    /// Calls of [`Self::count_stall`] since the last complete record, or the last progress.
     stalls: u32,
     /// Decrypted bytes that wait in rustls: the rest of one record.
     plaintext_bytes: usize,
@@ -95,9 +95,15 @@ impl Tls {
         self.has_peer_closed && self.plaintext_bytes == 0
     }
 
-    /// Returns how many calls in a row have found the same incomplete record, with this one. 0 without such a record.
-    pub fn count_stall(&mut self) -> u32 {
-        if self.unread.is_empty() || self.has_input() {
+    /// Size of the record whose rest has yet to arrive. 0 without such a record.
+    pub fn incomplete_bytes(&self) -> usize {
+        if self.has_input() { 0 } else { self.unread.len() }
+    }
+
+    /// Returns how many calls in a row have found the same incomplete record, and no progress. 0 without such a record.
+    pub fn count_stall(&mut self, has_progressed: bool) -> u32 {
+        if has_progressed || self.incomplete_bytes() == 0 {
+            self.stalls = 0;
             return 0;
         }
         self.stalls += 1;
@@ -208,12 +214,9 @@ impl Tls {
         Ok(taken)
     }
 
-    /// Passes all ciphertext to the kernel, or fails with `WouldBlock`. Adds the system calls to `calls`.
-    pub fn send(&mut self, socket: &OwnedFd, calls: &mut u64) -> io::Result<()> {
-        let mut writer = SocketWriter::new(socket);
-        let result = send_records(&mut self.session, &mut writer);
-        *calls += writer.calls;
-        result?;
+    /// Passes all ciphertext to the kernel, or fails with `WouldBlock`.
+    pub fn send(&mut self, writer: &mut SocketWriter<'_>) -> io::Result<()> {
+        send_records(&mut self.session, writer)?;
         self.unsent_bytes = 0;
         Ok(())
     }
@@ -222,7 +225,7 @@ impl Tls {
     pub fn close(&mut self, socket: &OwnedFd) {
         if !self.has_unsent() {
             self.session.send_close_notify();
-            _ = self.send(socket, &mut 0);
+            _ = self.send(&mut SocketWriter::new(socket));
         }
     }
 }
@@ -283,11 +286,22 @@ fn shrink_buffer(session: &mut Session) {
 pub struct SocketWriter<'a> {
     socket: SockRef<'a>,
     calls: u64,
+    has_written: bool,
 }
 
 impl<'a> SocketWriter<'a> {
     pub fn new(socket: &'a OwnedFd) -> Self {
-        Self { socket: SockRef::from(socket), calls: 0 }
+        Self { socket: SockRef::from(socket), calls: 0, has_written: false }
+    }
+
+    /// System calls so far.
+    pub fn calls(&self) -> u64 {
+        self.calls
+    }
+
+    /// Whether the kernel has taken any bytes.
+    pub fn has_written(&self) -> bool {
+        self.has_written
     }
 }
 
@@ -306,6 +320,7 @@ impl Write for SocketWriter<'_> {
                 several => self.socket.send_vectored_with_flags(several, flags),
             };
             if !result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Interrupted) {
+                self.has_written |= result.is_ok();
                 return result;
             }
         }

@@ -18,7 +18,7 @@ use corelog_protocol::preamble::Preamble;
 use corelog_runtime::{Executor, ExecutorConfig, IoBackend, Reactor, spawn};
 use corelog_shard::ShardConfig;
 use corelog_shard::effect::{Effect, Effects};
-use corelog_shard::event::Event;
+use corelog_shard::event::{Accepted, Event};
 use corelog_shard::message::ShardMessage;
 use corelog_testhost::{has_io_uring, real_directory};
 
@@ -278,7 +278,7 @@ impl Machine for TestMachine {
             Event::Start => effects.push(Effect::Ready),
             Event::Stop if self.stays => {}
             Event::Stop => effects.push(Effect::Stopped),
-            Event::Opened { conn, .. } | Event::KafkaOpened { conn, .. } => {
+            Event::Opened(Accepted { conn, .. }) | Event::KafkaOpened(Accepted { conn, .. }) => {
                 self.lines.insert(conn, Vec::new());
                 effects.push(Effect::Receive { conn, target: None });
             }
@@ -335,6 +335,7 @@ impl Machine for TestMachine {
                 }
             }
             Event::Sent { .. }
+            | Event::Progressed { .. }
             | Event::AddressesResolved { .. }
             | Event::SpaceMeasured { .. }
             | Event::DiskQuotasMeasured { .. }

@@ -262,19 +262,13 @@ impl Parts {
     fn on_event(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
             Event::Start => self.on_start(cx),
-            Event::Opened { conn, peer, transport, listener } => {
-                self.on_opened(cx, conn, peer, transport, listener)
+            Event::Opened(accepted) => {
+                let mut acceptor = self.intake.acceptor(&mut self.connections, &self.links);
+                acceptor.on_opened(cx, accepted, self.lifecycle.is_stopping())
             }
-            Event::KafkaOpened { conn, peer, transport, listener } => {
-                let is_stopping = self.lifecycle.is_stopping();
-                self.intake.acceptor(&mut self.connections, &self.links).on_kafka_opened(
-                    cx,
-                    conn,
-                    peer,
-                    transport,
-                    listener,
-                    is_stopping,
-                )
+            Event::KafkaOpened(accepted) => {
+                let mut acceptor = self.intake.acceptor(&mut self.connections, &self.links);
+                acceptor.on_kafka_opened(cx, accepted, self.lifecycle.is_stopping())
             }
             Event::Dialed { dial, conn } => {
                 self.links.note_dial_result(dial, false);
@@ -289,6 +283,7 @@ impl Parts {
             Event::DialRefused { dial } => self.on_dial_refused(cx, dial),
             Event::Received { conn, piece } => self.on_received(cx, conn, piece),
             Event::Sent { conn } => self.connections.sessions_mut().on_sent(conn),
+            Event::Progressed { conn } => self.connections.sessions_mut().on_progressed(conn),
             Event::Closed { conn } => self.on_closed(cx, conn),
             Event::Verified { conn, verdict } => {
                 self.intake.login(&mut self.connections).on_verified(cx, conn, verdict)

@@ -2,7 +2,7 @@
 //! other brokers. Also continues the connections that had to wait.
 
 use corelog_api::{Caller, Callers, Request};
-use corelog_base::io::connection::{Conn, ListenerName, RemoteAddr, Transport};
+use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::Piece;
 use corelog_coordinator::group::ConnectionId;
 
@@ -14,24 +14,6 @@ use crate::wire::{Closed, Flow, Input, NextFrame, Throttled, Unparsed, Wait};
 use crate::{Cx, LaneIndex};
 
 impl Parts {
-    pub(super) fn on_opened(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        peer: RemoteAddr,
-        transport: Transport,
-        listener: ListenerName,
-    ) {
-        self.intake.acceptor(&mut self.connections, &self.links).on_opened(
-            cx,
-            conn,
-            peer,
-            transport,
-            listener,
-            self.lifecycle.is_stopping(),
-        );
-    }
-
     pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         match self.intake.on_closed(cx, &mut self.connections, &mut self.links, conn) {
             Closed::Quietly => {}

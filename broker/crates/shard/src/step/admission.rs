@@ -132,11 +132,18 @@ impl Cx<'_> {
         share.room().saturating_sub(spared_bytes).max(as_small)
     }
 
-    /// Whether this connection holds much of an account that has nearly used up its share.
+    /// Whether this connection's account has nearly used up its share, which shrinks as the shard fills.
+    ///
+    /// A small tenant is never short (I24). Its accounts count together, because client ids cost nothing.
+    pub fn is_short_of_memory(&self, loan: &Loan) -> bool {
+        self.share_of(loan.charge().held_by_account()).room() < self.config.memory_bytes / 16
+            && loan.charge().held_by_tenant() > self.small_bytes()
+    }
+
+    /// Whether this connection holds much of such an account.
     pub fn is_large_holder(&self, loan: &Loan) -> bool {
         let held = loan.charge().held_by_account();
-        let is_short = self.share_of(held).room() < self.config.memory_bytes / 16;
-        is_short && held > self.modest_bytes() && !loan.is_quiet()
+        self.is_short_of_memory(loan) && held > self.modest_bytes() && !loan.is_quiet()
     }
 
     /// An account with at most so many bytes is *small*, and such a connection is *light*: 384 KiB of 256 MiB.

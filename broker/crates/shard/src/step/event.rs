@@ -21,9 +21,9 @@ pub enum Event {
     /// First event of a shard's life: recover, then serve.
     Start,
     /// A client or broker has connected to this shard. The driver has already read the preamble, which names the shard.
-    Opened { conn: Conn, peer: RemoteAddr, transport: Transport, listener: ListenerName },
+    Opened(Accepted),
     /// A client has connected to a port for Kafka's protocol, and this shard serves it. No byte was read yet.
-    KafkaOpened { conn: Conn, peer: RemoteAddr, transport: Transport, listener: ListenerName },
+    KafkaOpened(Accepted),
     /// Result of `Effect::Dial`; `conn` is `None` if it failed. The driver has sent the preamble and nothing else.
     Dialed { dial: DialId, conn: Option<Conn> },
     /// The remote host refused the connection: no process listens at the address.
@@ -33,6 +33,8 @@ pub enum Event {
     Received { conn: Conn, piece: Piece },
     /// The connection's oldest `Effect::Send` was handed to the kernel in full.
     Sent { conn: Conn },
+    /// In the last seconds, the kernel has taken a part of a send, or a part of a TLS record has arrived.
+    Progressed { conn: Conn },
     /// Last event of a connection: the remote side closed it, or `Effect::Close` was carried out. Incomplete sends
     /// never complete; the driver has released their memory.
     Closed { conn: Conn },
@@ -73,6 +75,24 @@ pub enum Event {
     Woken,
     /// Graceful shutdown: refuse new requests, make acknowledged batches durable, then report `Effect::Stopped`.
     Stop,
+}
+
+/// A connection that the driver has accepted.
+#[derive(Debug)]
+pub struct Accepted {
+    pub conn: Conn,
+    pub peer: RemoteAddr,
+    pub transport: Transport,
+    pub listener: ListenerName,
+    /// Time that the TLS handshake has taken. It counts towards the deadline of the login.
+    pub handshake: Nanos,
+}
+
+impl Accepted {
+    /// A connection to the main listener whose handshake has taken no time.
+    pub fn new(conn: Conn, peer: RemoteAddr, transport: Transport) -> Self {
+        Self { conn, peer, transport, listener: ListenerName::MAIN, handshake: Nanos(0) }
+    }
 }
 
 /// A data directory as its file system sees it.

@@ -1,15 +1,17 @@
 //! Gives a new connection its session, or closes it at once if the shard has too many.
 
 use corelog_api::{Grants, Subject};
-use corelog_base::io::connection::{Conn, KeyHolder, ListenerName, RemoteAddr, Transport};
+use corelog_base::io::connection::{KeyHolder, Transport};
 use corelog_base::limits::PEER_CONNECTIONS_RESERVED;
 
 use super::links::Links;
 use super::places::{Places, is_at_connection_limit, spare_connections};
 use super::session::table::Sessions;
 use super::session::{Phase, Session};
+use super::timeouts::Timeouts;
 use crate::Cx;
 use crate::step::effect::Effect;
+use crate::step::event::Accepted;
 
 /// Opens the sessions of accepted connections.
 pub(crate) struct Acceptor<'a> {
@@ -20,15 +22,9 @@ pub(crate) struct Acceptor<'a> {
 
 impl Acceptor<'_> {
     /// Accepts a new connection, or closes it at once.
-    pub fn on_opened(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        peer: RemoteAddr,
-        transport: Transport,
-        listener: ListenerName,
-        is_stopping: bool,
-    ) {
+    pub fn on_opened(&mut self, cx: &mut Cx<'_>, accepted: Accepted, is_stopping: bool) {
+        let Accepted { conn, peer, transport, listener, handshake } = accepted;
+
         // Clients must not use up the connections that other brokers need. Hosts of brokers get a few more, until the
         // hello identifies the sender.
         let reserved =
@@ -37,21 +33,17 @@ impl Acceptor<'_> {
         let spare = spare_connections(cx);
         let mut session = Session::new(cx, conn, peer, transport);
         session.listener = listener;
+        session.timeouts = Timeouts::after_handshake(handshake);
         self.open(cx, session, reserved + spare, is_stopping);
     }
 
     /// Accepts the new connection of a Kafka client, or closes it at once.
-    pub fn on_kafka_opened(
-        &mut self,
-        cx: &mut Cx<'_>,
-        conn: Conn,
-        peer: RemoteAddr,
-        transport: Transport,
-        listener: ListenerName,
-        is_stopping: bool,
-    ) {
+    pub fn on_kafka_opened(&mut self, cx: &mut Cx<'_>, accepted: Accepted, is_stopping: bool) {
+        let Accepted { conn, peer, transport, listener, handshake } = accepted;
+
         let mut session = Session::for_kafka(cx, conn, peer, transport);
         session.listener = listener;
+        session.timeouts = Timeouts::after_handshake(handshake);
         if cx.config.security.is_some() {
             session.phase = Phase::Authenticating;
         }

@@ -23,8 +23,11 @@ const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
 const ONLY_SLOW: Refusal =
     Refusal::new(ErrorCode::Overloaded, "the connection to be replaced is slow, not dead: keep it");
 
-/// A frame counts as arriving for this long after its latest bytes.
+/// A frame counts as arriving for this long after its latest bytes, plus the time that it has taken so far.
+/// A thin link has long pauses, for retransmissions and between TLS records, and a new connection would start over.
 const ARRIVING: Nanos = Nanos::from_millis(500);
+/// The most that is added, so that a dead connection is replaced well within a client's delivery timeout.
+const SLOW_PAUSE_MAX: Nanos = Nanos::from_secs(10);
 
 /// The bits of a connection's name that hold its index.
 const INDEX_MASK: u64 = (1 << 24) - 1;
@@ -48,8 +51,9 @@ fn name_of(config: &ShardConfig, conn: Conn) -> u64 {
 /// quota, or is still arriving. A new connection would only carry the same bytes again.
 fn is_only_slow(cx: &Cx<'_>, session: &Session) -> bool {
     let incoming = &session.incoming;
-    let is_arriving =
-        incoming.held_bytes() > 0 && cx.now.monotonic < incoming.last_byte_at + ARRIVING;
+    let slow_pause = (incoming.last_byte_at - incoming.first_byte_at).min(SLOW_PAUSE_MAX);
+    let is_arriving = incoming.held_bytes() > 0
+        && cx.now.monotonic < incoming.last_byte_at + ARRIVING + slow_pause;
     is_arriving
         || matches!(
             session.wait,

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use corelog_base::account::Account;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::slot_bytes;
-use corelog_base::limits::{FRAME_TICKS_MAX, RECEIVE_BYTES, SLOT_BYTES_MIN};
+use corelog_base::limits::{RECEIVE_BYTES, SLOT_BYTES_MIN, STALL_TICKS_MAX};
 use corelog_protocol::frame::FRAME_HEADER_BYTES;
 
 use super::kafka::end_fetch_session;
@@ -246,7 +246,7 @@ fn end_wait(cx: &mut Cx<'_>, sessions: &mut Sessions, waiting: WaitingClaim) -> 
     };
 
     if !try_grant(cx, session, waiting.bytes) {
-        if waiting.ticks <= FRAME_TICKS_MAX {
+        if waiting.ticks <= STALL_TICKS_MAX {
             return false;
         }
         session.borrowed.set_claim(Claim::Overdue);

@@ -203,6 +203,16 @@ impl Places {
     }
 }
 
+/// Whether this connection's account, its address or the shard would get no further connection.
+pub(super) fn is_short_of_places(cx: &Cx<'_>, session: &Session) -> bool {
+    let places = &cx.ledgers.connections;
+    session.place.as_ref().is_some_and(|place| {
+        let held = place.held_by_tenant();
+        let is_full = place.room() == 0 || held >= cx.config.connections_per_address_max as usize;
+        is_full && held > share::small(places.capacity())
+    })
+}
+
 fn is_operator(cx: &Cx<'_>, session: &Session) -> bool {
     match session.grants.subject() {
         Some(Subject::Unsecured(_)) => &*session.usage.name == ADMIN_CLIENT_ID,

@@ -156,7 +156,7 @@ impl Unparsed {
             session.incoming.skip -= skipped;
             self.used += skipped as usize;
             if session.incoming.skip == 0 {
-                session.timeouts.ticks_frame = 0;
+                session.on_frame_complete();
             }
         }
         if self.used == len {
@@ -181,7 +181,7 @@ impl Unparsed {
     pub(super) fn consume(&mut self, session: &mut Session, bytes: usize) {
         self.used += bytes;
         session.borrowed.set_claim(Claim::None);
-        session.timeouts.ticks_frame = 0;
+        session.on_frame_complete();
         session.incoming.first_byte_at = session.incoming.last_byte_at;
     }
 
@@ -211,7 +211,7 @@ impl Receiver<'_> {
         }
         incoming.last_byte_at = now;
         incoming.last_bytes = piece.len as usize;
-        session.timeouts.bytes_since_tick += u64::from(piece.len);
+        session.timeouts.on_progress(piece.len as usize);
 
         // The driver has read into the session's own buffer. Such an order is for one read, so `end_parse` gives the
         // next.

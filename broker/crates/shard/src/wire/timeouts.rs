@@ -1,16 +1,53 @@
-//! The timeouts of a connection: for its hello or login, for the rest of a frame, and for unread
-//! replies. They are counted in ticks, and only while the connection is watched.
+//! The two timeouts of a connection. Both are counted in ticks, and only while the connection is watched.
+//!
+//! Until its login, a connection has one deadline, which counts from the start of its TLS handshake. Afterwards a
+//! timeout runs only while the shard waits for the peer: for the rest of a frame, or for room in the socket. Any
+//! progress in either direction restarts it, so a client on a thin link is never closed for being slow.
+//!
+//! That would let slow clients keep what others need. So while an account is short of memory or connections, its
+//! connections must complete a frame or a send within the timeout.
 
 use corelog_base::io::connection::Conn;
+use corelog_base::io::time::Nanos;
 use corelog_base::limits::{
-    FRAME_BYTES_PER_TICK_MIN, FRAME_TICKS_MAX, HELLO_TICKS_MAX, LARGE_HOLDER_TICKS_MAX,
-    SEND_TICKS_MAX,
+    DIAL_TICKS_MAX, FRAME_BYTES_PER_TICK_MIN, LARGE_HOLDER_TICKS_MAX, LOGIN_TICKS_MAX,
+    STALL_TICKS_MAX, TICK_MS,
 };
 
+use super::places::is_short_of_places;
 use super::session::table::Sessions;
-use super::session::{Phase, Wait};
+use super::session::{Phase, Role, Session, Wait};
 use crate::Cx;
 use crate::step::effect::Effect;
+
+/// The counts behind the timeouts of a connection.
+#[derive(Debug, Default)]
+pub struct Timeouts {
+    /// Ticks since the connection was accepted. They stop at its login.
+    login_ticks: u32,
+    /// Ticks for which the shard has waited for the peer, since the last restart.
+    stalled_ticks: u32,
+    /// Bytes that have moved since the last tick, as far as the shard knows their number.
+    moved_bytes: usize,
+}
+
+impl Timeouts {
+    pub fn after_handshake(handshake: Nanos) -> Self {
+        let login_ticks = (handshake.as_millis() / TICK_MS).min(LOGIN_TICKS_MAX.into()) as u32;
+        Self { login_ticks, ..Self::default() }
+    }
+
+    /// A part of a frame or of a send has moved.
+    #[inline]
+    pub fn on_progress(&mut self, bytes: usize) {
+        self.moved_bytes = self.moved_bytes.saturating_add(bytes);
+    }
+
+    #[inline]
+    pub fn restart(&mut self) {
+        self.stalled_ticks = 0;
+    }
+}
 
 /// The state of a connection's timeouts after a tick.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,42 +61,15 @@ pub(super) enum Timeout {
     Hanging,
 }
 
-impl Timeout {
-    fn running_if(is_running: bool) -> Self {
-        if is_running { Self::Running } else { Self::Stopped }
-    }
-}
-
 /// Advances the timeouts of a connection, and closes it if one has passed.
 pub(super) fn tick_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn) -> Timeout {
     let Some(session) = sessions.get_mut(conn) else { return Timeout::Stopped };
-
-    // A peer without progress has less time while its memory is needed.
-    let is_large_holder = cx.is_large_holder(session.borrowed.loan());
-    let ticks_max = |usual: u32| if is_large_holder { LARGE_HOLDER_TICKS_MAX } else { usual };
-
-    let is_sending = session.outgoing.has_sends();
-    if is_sending {
-        session.timeouts.ticks_send += 1;
-        if session.timeouts.ticks_send > ticks_max(SEND_TICKS_MAX) {
-            cx.counters.connections_stalled += 1;
-            if session.phase == Phase::Closing {
-                // Replaces the close that waits for the sends.
-                cx.effects.push(Effect::Close { conn, after_sends: false });
-                return Timeout::Stopped;
-            }
-            sessions.close(cx, conn, false);
-            return Timeout::Stopped;
-        }
-    }
-    if session.phase == Phase::Closing {
-        return Timeout::running_if(is_sending);
-    }
     if session.phase.is_before_login() {
-        session.timeouts.ticks_hello += 1;
-        if session.timeouts.ticks_hello > HELLO_TICKS_MAX {
+        // A link that hangs is dialed again soon, because the other broker may be back by then.
+        let is_dialed = matches!(session.role, Role::Dialed { .. });
+        session.timeouts.login_ticks += 1;
+        if session.timeouts.login_ticks > if is_dialed { DIAL_TICKS_MAX } else { LOGIN_TICKS_MAX } {
             if session.kafka.is_some() && session.login.may_use_certificate(&session.transport) {
-                // The client is idle, and will not use SASL.
                 return Timeout::IdleWithCertificate;
             }
             cx.counters.connections_timed_out += 1;
@@ -67,24 +77,45 @@ pub(super) fn tick_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn)
         }
         return Timeout::Running;
     }
-    let is_partial = session.incoming.held_bytes() > 0
-        || session.incoming.skip > 0
-        || session.is_within_kafka_request();
+
     // The broker causes each wait, so the client's time for a frame pauses meanwhile.
-    if is_partial && session.wait == Wait::No {
-        let has_moved = session.timeouts.bytes_since_tick >= FRAME_BYTES_PER_TICK_MIN as u64;
-        session.timeouts.ticks_frame += u32::from(!has_moved);
-        session.timeouts.bytes_since_tick = 0;
-        if session.timeouts.ticks_frame > ticks_max(FRAME_TICKS_MAX) {
+    let is_sending = session.outgoing.has_sends();
+    let is_partial = session.is_within_frame() && !session.is_closing();
+    if (is_sending || is_partial && session.wait == Wait::No) && has_timed_out(cx, session) {
+        if is_sending {
+            cx.counters.connections_stalled += 1;
+        } else {
             cx.counters.connections_timed_out += 1;
-            sessions.close(cx, conn, true);
         }
-        return Timeout::Running;
+        if session.phase == Phase::Closing {
+            // Replaces the close that waits for the sends.
+            cx.effects.push(Effect::Close { conn, after_sends: false });
+        }
+        sessions.close(cx, conn, !is_sending);
+        return if is_sending { Timeout::Stopped } else { Timeout::Running };
     }
 
-    let wake_client_at = session.kafka.as_ref().and_then(|kafka| kafka.wake_client_at());
-    if wake_client_at.is_some_and(|at| at <= cx.now.monotonic) {
-        return Timeout::Hanging;
+    let kafka = session.kafka.as_ref().filter(|_| !session.is_closing());
+    match kafka.and_then(|kafka| kafka.wake_client_at()) {
+        Some(at) if at <= cx.now.monotonic && !is_partial => Timeout::Hanging,
+        None if !is_sending && !is_partial => Timeout::Stopped,
+        _ => Timeout::Running,
     }
-    Timeout::running_if(is_sending || is_partial || wake_client_at.is_some())
+}
+
+/// Counts a tick in which the shard has waited for the peer.
+fn has_timed_out(cx: &Cx<'_>, session: &mut Session) -> bool {
+    let loan = session.borrowed.loan();
+    let ticks_max = if cx.is_large_holder(loan) { LARGE_HOLDER_TICKS_MAX } else { STALL_TICKS_MAX };
+    let may_be_slow =
+        !session.is_closing() && !cx.is_short_of_memory(loan) && !is_short_of_places(cx, session);
+
+    let timeouts = &mut session.timeouts;
+    let moved_bytes = std::mem::take(&mut timeouts.moved_bytes);
+    if may_be_slow && moved_bytes > 0 {
+        timeouts.restart();
+    }
+    // Large frames that compete for memory must still get through, so a tick at a good rate never counts.
+    timeouts.stalled_ticks += u32::from(moved_bytes < FRAME_BYTES_PER_TICK_MIN);
+    timeouts.stalled_ticks > ticks_max
 }

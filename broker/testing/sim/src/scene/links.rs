@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use corelog_base::io::connection::{Conn, DialId, ListenerName, RemoteAddr, Transport};
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr, Transport};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_protocol::ids::ShardId;
-use corelog_shard::event::Event;
+use corelog_shard::event::{Accepted, Event};
 
 use super::World;
 
@@ -27,6 +27,8 @@ pub struct Link {
     /// The client does not read: sends stay with the driver.
     pub is_stalled: bool,
     pub(super) stalled: VecDeque<Vec<Piece>>,
+    /// Bytes of the oldest stalled send that the client has read.
+    read_bytes: usize,
     pub generation: u32,
     /// Times that the shard has got bytes of this client.
     pub reads: u64,
@@ -94,7 +96,7 @@ impl World {
     ) -> Client {
         let (client, conn) = self.new_link(shard);
         let peer = RemoteAddr { address, port: 1000 + client.link as u16 };
-        self.tell(shard, Event::Opened { conn, peer, transport, listener: ListenerName::MAIN });
+        self.tell(shard, Event::Opened(Accepted::new(conn, peer, transport)));
         client
     }
 
@@ -106,10 +108,7 @@ impl World {
     pub fn connect_kafka_with(&mut self, shard: usize, transport: Transport) -> Client {
         let (client, conn) = self.new_link(shard);
         let peer = RemoteAddr { address: CLIENT_ADDRESS, port: 1000 + client.link as u16 };
-        self.tell(
-            shard,
-            Event::KafkaOpened { conn, peer, transport, listener: ListenerName::MAIN },
-        );
+        self.tell(shard, Event::KafkaOpened(Accepted::new(conn, peer, transport)));
         client
     }
 
@@ -198,6 +197,31 @@ impl World {
         self.run();
     }
 
+    /// The client reads up to `bytes_max` of the stalled sends, as over a thin link. Returns the number of bytes.
+    pub fn read_stalled(&mut self, client: Client, bytes_max: usize) -> usize {
+        let mut count = 0;
+        loop {
+            let node = &mut self.nodes[client.shard];
+            let link = &mut node.links[client.link];
+            let Some(pieces) = link.stalled.front().filter(|_| count < bytes_max) else { break };
+            let bytes =
+                pieces.iter().map(|piece| node.memory.piece(*piece)).collect::<Vec<_>>().concat();
+            let rest = &bytes[link.read_bytes..];
+            let len = rest.len().min(bytes_max - count);
+            count += len;
+            if len == rest.len() {
+                self.complete_stalled_send(client);
+            } else {
+                link.inbox.extend(&rest[..len]);
+                link.read_bytes += len;
+                let conn = Conn { index: client.link as u32, generation: link.generation };
+                self.events.push_back((client.shard, Event::Progressed { conn }));
+            }
+        }
+        self.run();
+        count
+    }
+
     /// The client reads the oldest stalled send. Returns its bytes. The shard learns of it at the next [`run`](Self::run).
     pub fn complete_stalled_send(&mut self, client: Client) -> usize {
         let node = &mut self.nodes[client.shard];
@@ -205,7 +229,7 @@ impl World {
         let pieces = link.stalled.pop_front().expect("a stalled send");
         pieces.iter().for_each(|piece| node.memory.unpin(piece.slot));
         let bytes = node.memory.take_pieces(pieces);
-        link.inbox.extend(&bytes);
+        link.inbox.extend(&bytes[std::mem::take(&mut link.read_bytes)..]);
 
         let conn = Conn { index: client.link as u32, generation: link.generation };
         self.events.push_back((client.shard, Event::Sent { conn }));

@@ -11,13 +11,13 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use corelog::engine::LinkId;
-use corelog_base::io::connection::{Conn, DialId, ListenerName, RemoteAddr};
+use corelog_base::io::connection::{Conn, DialId, RemoteAddr};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_controller::nodes::NodeLayout;
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
-use corelog_shard::event::Event;
+use corelog_shard::event::{Accepted, Event};
 
 use super::bytes::Bytes;
 use super::{Action, BrokerAction, World};
@@ -568,10 +568,8 @@ impl World {
         let peer = RemoteAddr { address, port: 1000 + (stream % 60_000) as u16 };
         let transport = self.transport_of(stream);
         let event = match self.streams[stream].protocol {
-            Protocol::Kafka { .. } => {
-                Event::KafkaOpened { conn, peer, transport, listener: ListenerName::MAIN }
-            }
-            _ => Event::Opened { conn, peer, transport, listener: ListenerName::MAIN },
+            Protocol::Kafka { .. } => Event::KafkaOpened(Accepted::new(conn, peer, transport)),
+            _ => Event::Opened(Accepted::new(conn, peer, transport)),
         };
         self.step(broker, shard, event);
         true

@@ -12,6 +12,7 @@ use corelog::{
 use corelog_admin::units::counted;
 
 use super::{Side, occupied};
+use crate::consume::poll_while_receiving;
 use crate::failure::{Exit, Failure, Result};
 use crate::output::Progress;
 
@@ -199,23 +200,25 @@ impl<'a> Transfer<'a> {
 
         let mut shown_at = Instant::now();
         while !open.is_empty() {
-            let batch = match consumer.poll(SILENCE_MAX) {
-                Ok(batch) => batch.ok_or_else(silent_source)?,
-                Err(failure) => {
-                    let number = failure.partition;
-                    let end = self.end_of_lost(failure)?;
-                    let Some(copy) = partitions.get_mut(number as usize) else { continue };
+            let batch =
+                match poll_while_receiving(&self.source.session.client, &mut consumer, SILENCE_MAX)
+                {
+                    Ok(batch) => batch.ok_or_else(silent_source)?,
+                    Err(failure) => {
+                        let number = failure.partition;
+                        let end = self.end_of_lost(failure)?;
+                        let Some(copy) = partitions.get_mut(number as usize) else { continue };
 
-                    copy.pass_lost(end);
-                    if copy.rest.is_empty() {
-                        open.remove(&number);
-                        consumer.unassign(topic, number);
-                    } else {
-                        consumer.seek(topic, number, Position::Offset(copy.rest.start));
+                        copy.pass_lost(end);
+                        if copy.rest.is_empty() {
+                            open.remove(&number);
+                            consumer.unassign(topic, number);
+                        } else {
+                            consumer.seek(topic, number, Position::Offset(copy.rest.start));
+                        }
+                        continue;
                     }
-                    continue;
-                }
-            };
+                };
             let copy = partitions.get_mut(batch.partition as usize);
             let Some(copy) = copy.filter(|_| open.contains(&batch.partition)) else { continue };
 
@@ -280,10 +283,11 @@ fn progress_text(activity: &str, partitions: &[PartitionCopy]) -> String {
 fn is_stored(target: &Side<'_>, placed: &Placed<'_>) -> Result<bool> {
     let mut consumer = target.session.client.consumer();
     consumer.assign(&target.info.name, placed.batch.partition, Position::Offset(placed.target));
-    let batch = match consumer.poll(target.session.timeout) {
-        Err(failure) if matches!(failure.error, Error::OffsetOutOfRange { .. }) => None,
-        polled => polled?,
-    };
+    let batch =
+        match poll_while_receiving(&target.session.client, &mut consumer, target.session.timeout) {
+            Err(failure) if matches!(failure.error, Error::OffsetOutOfRange { .. }) => None,
+            polled => polled?,
+        };
 
     let Placed { record, .. } = placed;
     let stored = batch.as_ref().and_then(|batch| batch.records().next());

@@ -28,8 +28,11 @@ use crate::executor::command::{Command, ShardHandle};
 use crate::net::connections::Stream;
 use crate::net::dial_queue::Dial;
 
-/// Interval at which the gate looks for changes of the keyring, and reports its rejections to the counters.
+/// Interval at which the gate ends late jobs, looks for changes of the keyring, and reports its rejections to the counters.
 const TICK: Duration = Duration::from_millis(250);
+
+/// Timeout of the jobs for which no slow client is to blame. Another attempt may well be faster.
+const OWN_JOB_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The epoll data of the inbox's eventfd. No job gets this number.
 const WAKE: u64 = u64::MAX;
@@ -40,7 +43,7 @@ struct Job {
     /// The shard that has ordered the job.
     shard: usize,
     source: Source,
-    deadline: Instant,
+    begun_at: Instant,
     work: Work,
 }
 
@@ -66,7 +69,7 @@ pub struct Jobs {
     keyring: Arc<Keyring>,
     shards: Vec<ShardHandle>,
     epoll: OwnedFd,
-    /// Numbers are never reused, and all jobs get the same time. So the first job has the earliest deadline.
+    /// Numbers are never reused.
     jobs: BTreeMap<u64, Job>,
     next_number: u64,
     by_source: BySource,
@@ -132,7 +135,7 @@ impl Jobs {
     fn add(&mut self, shard: usize, source: Source, work: Work) {
         let number = self.next_number;
         self.next_number += 1;
-        let job = Job { shard, source, deadline: Instant::now() + self.config.time_max, work };
+        let job = Job { shard, source, begun_at: Instant::now(), work };
         if let Some(socket) = job.work.socket() {
             let flags = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
             if let Err(error) = epoll::add(&self.epoll, socket, EventData::new_u64(number), flags) {
@@ -167,19 +170,12 @@ impl Jobs {
     /// Queues the jobs whose sockets have an event, and ends those that are late. Sleeps only if no job can run.
     pub fn wait(&mut self) -> io::Result<()> {
         let now = Instant::now();
-        while let Some((&number, first)) = self.jobs.first_key_value()
-            && first.deadline <= now
-            && let Some(job) = self.remove(number)
-        {
-            self.give_up(job, "no TLS handshake and preamble in time");
-        }
         if now >= self.next_tick {
             self.next_tick = now + TICK;
+            self.end_late_jobs(now);
             self.on_tick();
         }
-        let deadline = self.jobs.first_key_value().map(|(_, first)| first.deadline);
-        let until = deadline.map_or(self.next_tick, |deadline| deadline.min(self.next_tick));
-        let pause = if self.turns.is_empty() { until - now } else { Duration::ZERO };
+        let pause = if self.turns.is_empty() { self.next_tick - now } else { Duration::ZERO };
         let timeout = Timespec::try_from(pause).unwrap_or_default();
         let mut events = [MaybeUninit::uninit(); EVENTS_MAX];
         let events = match epoll::wait(&self.epoll, &mut events, Some(&timeout)) {
@@ -193,6 +189,21 @@ impl Jobs {
             }
         }
         Ok(())
+    }
+
+    fn end_late_jobs(&mut self, now: Instant) {
+        let is_late = |job: &Job| match job.work {
+            Work::Accept { .. } => now >= job.begun_at + self.config.time_max,
+            Work::Dial { .. } | Work::Verify { .. } => {
+                now >= job.begun_at + self.config.time_max.min(OWN_JOB_TIME_MAX)
+            }
+        };
+        let late = self.jobs.iter().filter(|(_, job)| is_late(job));
+        for number in late.map(|(number, _)| *number).collect::<Vec<_>>() {
+            if let Some(job) = self.remove(number) {
+                self.give_up(job, "no TLS handshake and preamble in time");
+            }
+        }
     }
 
     fn on_tick(&mut self) {
@@ -220,10 +231,10 @@ impl Jobs {
         if progress == Progress::Waits {
             return;
         }
-        let Some(Job { shard, work, .. }) = self.remove(number) else { return };
+        let Some(Job { shard, work, begun_at, .. }) = self.remove(number) else { return };
         match work {
             Work::Accept { peer, handshake } => match handshake.finish(&self.keyring) {
-                Ok(admitted) => self.admit(shard, peer, admitted),
+                Ok(admitted) => self.admit(shard, peer, admitted, begun_at.elapsed()),
                 Err(Rejection::Silent) => {
                     tracing::debug!(%peer, "connection closed without sending data");
                 }
@@ -255,14 +266,20 @@ impl Jobs {
         }
     }
 
-    fn admit(&mut self, accepted_by: usize, peer: SocketAddr, admitted: Admitted) {
+    fn admit(
+        &mut self,
+        accepted_by: usize,
+        peer: SocketAddr,
+        admitted: Admitted,
+        handshake: Duration,
+    ) {
         if matches!(admitted.transport, Transport::ClusterKey(KeyHolder::Broker(_))) {
             self.turns.add_broker_host(peer.ip());
         }
         // A client may name any shard, or a shard number from a time when the broker had more shards.
         let named = admitted.shard.and_then(|shard| self.shards.get(usize::from(shard.0)));
         let Admitted { stream, protocol, transport, .. } = admitted;
-        let command = Command::Admit { stream, protocol, peer, transport };
+        let command = Command::Admit { stream, protocol, peer, transport, handshake };
         named.unwrap_or(&self.shards[accepted_by]).send(command);
     }
 

@@ -56,7 +56,7 @@ const ARRIVALS_MAX: usize = 64;
 pub struct GateConfig {
     /// [`JOBS_MAX`], or less on a host with few descriptors.
     pub jobs_max: usize,
-    /// Time after which a job is given up.
+    /// Timeout of the handshake of an accepted connection.
     pub time_max: Duration,
     /// Whether clients may connect without TLS.
     pub plaintext_clients: bool,

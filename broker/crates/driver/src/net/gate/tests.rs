@@ -300,6 +300,30 @@ fn incomplete_record_counts_in_the_budget_and_a_damaged_one_ends_the_connection(
 }
 
 #[test]
+fn record_that_arrives_byte_by_byte_is_progress() {
+    let fixture = Fixture::new();
+    let (mut client, connection) = fixture.open(b"");
+    let mut connections = Connections::default();
+    let conn = connections.insert(connection);
+    connections.receive(conn, None);
+    let mut record = Vec::new();
+    client.conn.writer().write_all(b"x").unwrap();
+    client.conn.write_tls(&mut record).unwrap();
+
+    for byte in record.chunks(1).take(10) {
+        client.sock.write_all(byte).unwrap();
+        let connection = connections.get(conn).unwrap();
+        while {
+            connection.on_input(Input::Available);
+            connection.read(&mut [0; 16], &mut [0; CIPHERTEXT_BYTES]) == Received::Nothing
+        } {}
+        assert_eq!(connections.close_stalled(2), 0);
+        assert_eq!(connections.take_progress(), [conn]);
+    }
+    assert_eq!(connections.take_progress(), []);
+}
+
+#[test]
 fn record_that_stays_incomplete_while_the_shard_reads_closes_its_connection() {
     let fixture = Fixture::new();
     let (mut client, connection) = fixture.open(b"");
@@ -316,8 +340,12 @@ fn record_that_stays_incomplete_while_the_shard_reads_closes_its_connection() {
         unsent.drain(..unsent.len() - 1);
         read_exactly(connections.get(conn).unwrap(), expected);
     };
-    let close_stalled =
-        |connections: &mut Connections| [(); 2].map(|()| connections.close_stalled(2));
+    let close_stalled = |connections: &mut Connections| {
+        [(); 2].map(|()| {
+            connections.take_progress();
+            connections.close_stalled(2)
+        })
+    };
     send_more(&mut connections, 1);
     for _ in 0..3 {
         assert_eq!(close_stalled(&mut connections), [0, 0], "the shard does not read");

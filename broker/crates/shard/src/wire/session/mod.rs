@@ -21,6 +21,7 @@ use outgoing::Outgoing;
 use super::kafka::KafkaSession;
 use super::login::SessionLogin;
 use super::quotas::Meter;
+use super::timeouts::Timeouts;
 use super::turns::SessionWork;
 use crate::{Cx, LaneIndex};
 
@@ -130,6 +131,8 @@ pub struct Session {
     pub bad_frames: BadFrames,
     pub open_requests: OpenRequests,
     pub timeouts: Timeouts,
+    /// Whether the timers count ticks for this session. Only its [`table`] changes this.
+    is_watched: bool,
     pub usage: Usage,
     /// Whether the session is in the list of those with frames to send at the end of the step.
     pub is_dirty: bool,
@@ -172,19 +175,6 @@ pub struct BadFrames {
     /// Frames of unknown kinds or versions, and frames that violated a rule of their kind.
     pub unsupported: u32,
     pub malformed: u32,
-}
-
-/// Counts behind the timeouts of a connection.
-#[derive(Debug, Default)]
-pub struct Timeouts {
-    /// Ticks that the connection has spent without hello or login, with an incomplete frame, or without reading its replies.
-    pub ticks_hello: u32,
-    pub ticks_frame: u32,
-    pub ticks_send: u32,
-    /// Bytes received since the last tick.
-    pub bytes_since_tick: u64,
-    /// Whether the timers count ticks for this session.
-    pub is_watched: bool,
 }
 
 /// The facts about a connection that the operator's list of clients shows.
@@ -241,6 +231,7 @@ impl Session {
             bad_frames: BadFrames::default(),
             open_requests: OpenRequests::default(),
             timeouts: Timeouts::default(),
+            is_watched: false,
             usage: Usage { opened_at: cx.now.monotonic, ..Usage::default() },
             is_dirty: false,
         }
@@ -257,6 +248,19 @@ impl Session {
 
     pub fn is_within_kafka_request(&self) -> bool {
         self.kafka.as_ref().is_some_and(|kafka| kafka.is_within_request())
+    }
+
+    /// Whether a part of a frame or of a Kafka request has arrived, and is not consumed.
+    pub fn is_within_frame(&self) -> bool {
+        self.incoming.held_bytes() > 0 || self.incoming.skip > 0 || self.is_within_kafka_request()
+    }
+
+    /// A frame has arrived in full. That excuses no unread reply, or pings could keep them in memory for ever.
+    #[inline]
+    pub fn on_frame_complete(&mut self) {
+        if !self.outgoing.has_sends() {
+            self.timeouts.restart();
+        }
     }
 
     #[inline]

@@ -232,10 +232,16 @@ impl Sessions {
         let Some(session) = self.get_mut(conn) else { return };
         session.outgoing.sent();
         session.recount_requests();
-        session.timeouts.ticks_send = 0;
+        session.timeouts.restart();
         if session.wait == Wait::Sends && session.outgoing.pending_bytes() <= SEND_BYTES_MAX / 2 {
             session.wait = Wait::Turn;
             self.ready.push_back(conn);
+        }
+    }
+
+    pub fn on_progressed(&mut self, conn: Conn) {
+        if let Some(session) = self.get_mut(conn) {
+            session.timeouts.on_progress(1);
         }
     }
 
@@ -257,9 +263,9 @@ impl Sessions {
     /// Counts ticks for this connection until none of its timeouts is running.
     pub(in crate::wire) fn watch(&mut self, conn: Conn) {
         if let Some(session) = self.get_mut(conn)
-            && !session.timeouts.is_watched
+            && !session.is_watched
         {
-            session.timeouts.is_watched = true;
+            session.is_watched = true;
             self.watched.push(conn);
         }
     }
@@ -271,7 +277,7 @@ impl Sessions {
         let bytes = session.outgoing.flush(cx.memory, cx.effects, conn);
         session.phase = Phase::Closing;
         session.wait = Wait::No;
-        session.timeouts.ticks_send = 0;
+        session.timeouts.restart();
         cx.counters.bytes_out += bytes as u64;
         cx.counters.sends += u64::from(bytes > 0);
         cx.effects.push(Effect::Close { conn, after_sends });
@@ -309,7 +315,7 @@ impl Sessions {
         watched.retain(|&conn| {
             let stays = tick(self, conn);
             if !stays && let Some(session) = self.get_mut(conn) {
-                session.timeouts.is_watched = false;
+                session.is_watched = false;
             }
             stays
         });

@@ -3,7 +3,7 @@
 
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{FETCH_BYTES_MAX, FRAME_TICKS_MAX, HELLO_TICKS_MAX, TICK_MS};
+use corelog_base::limits::{FETCH_BYTES_MAX, LOGIN_TICKS_MAX, STALL_TICKS_MAX, TICK_MS};
 use corelog_protocol::checksum::seal_body;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -115,7 +115,7 @@ fn incomplete_frame_is_closed_at_its_deadline_and_releases_its_buffer() {
     for part in [3, 31, 40, 8_000] {
         let silent = world.client(0);
         world.send(silent, &whole[..part]);
-        world.pass(Nanos::from_millis(u64::from(FRAME_TICKS_MAX) * TICK_MS));
+        world.pass(Nanos::from_millis(u64::from(STALL_TICKS_MAX) * TICK_MS));
         assert!(!world.is_closed(silent), "{part} bytes: it has its 30 s");
         world.pass(Nanos::from_millis(2 * TICK_MS));
         assert!(world.is_closed(silent), "{part} bytes");
@@ -133,7 +133,7 @@ fn silent_or_trickling_connection_before_hello_is_closed_at_the_deadline() {
     let mut hello = Vec::new();
     Hello::new("slow").encode(1, &mut hello);
     world.send(half, &hello[..20]);
-    for second in 0..=u64::from(HELLO_TICKS_MAX) {
+    for second in 0..=u64::from(LOGIN_TICKS_MAX) {
         assert!(!world.is_closed(half) && !world.is_closed(slow), "second {second}");
         world.send(slow, &hello[second as usize..][..1]);
         world.pass(Nanos::from_millis(TICK_MS));
@@ -145,21 +145,19 @@ fn silent_or_trickling_connection_before_hello_is_closed_at_the_deadline() {
 }
 
 #[test]
-fn skipped_frame_below_the_minimum_rate_is_cut_off() {
+fn skipped_frame_is_cut_off_when_it_stops_moving() {
     let mut world = World::unstarted(1, |_| {});
     let client = world.client(0);
     let unknown =
         forged(frame(FrameKind::Status, 5, &[0; 24], &[1; 4_000]), |bytes| bytes[5] = 200);
-    let mut sent = 100;
-    world.send(client, &unknown[..sent]);
+    world.send(client, &unknown[..100]);
     assert_eq!(codes(&world.take(client)), [(5, ErrorCode::Unsupported)]);
-    for _ in 0..FRAME_TICKS_MAX + 2 {
-        if !world.is_closed(client) {
-            world.send(client, &unknown[sent..sent + 1]);
-            sent += 1;
-        }
+    for byte in unknown[100..].chunks(1).take(STALL_TICKS_MAX as usize + 2) {
+        world.send(client, byte);
         world.pass(Nanos::from_millis(TICK_MS));
     }
+    assert!(!world.is_closed(client));
+    world.pass(Nanos::from_millis(u64::from(STALL_TICKS_MAX + 1) * TICK_MS));
     assert!(world.is_closed(client));
     assert_eq!(world.counter(0, "connections_timed_out"), 1);
 }
@@ -173,7 +171,7 @@ fn frame_behind_a_slow_skipped_frame_gets_its_whole_time() {
 
     for _ in 0..2 {
         world.send(client, &unknown[..100]);
-        world.pass(Nanos::from_millis(u64::from(FRAME_TICKS_MAX - 1) * TICK_MS));
+        world.pass(Nanos::from_millis(u64::from(STALL_TICKS_MAX - 1) * TICK_MS));
         assert!(!world.is_closed(client));
         world.send(client, &unknown[100..]);
     }

@@ -3,7 +3,7 @@
 use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{FRAME_BYTES_HARD, FRAME_BYTES_PRE_HELLO, TICK_MS};
+use corelog_base::limits::{FRAME_BYTES_PRE_HELLO, TICK_MS};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameKind};
 use corelog_protocol::ids::{ClusterId, PartitionId};
@@ -198,7 +198,7 @@ fn connection_without_hello_times_out_and_idle_client_does_not() {
     let mut world = World::unstarted(1, |_| {});
     let silent = world.connect(0);
     let idle = world.client(0);
-    world.pass(Nanos::from_millis(4 * TICK_MS));
+    world.pass(Nanos::from_millis(29 * TICK_MS));
     assert!(!world.is_closed(silent));
     world.pass(Nanos::from_millis(3 * TICK_MS));
     assert!(world.is_closed(silent));
@@ -215,25 +215,6 @@ fn idle_connection_causes_no_steps() {
     let steps = world.counter(0, "steps");
     world.pass(Nanos::from_secs(1_000));
     assert_eq!(world.counter(0, "steps"), steps);
-}
-
-#[test]
-fn trickling_frame_times_out_and_slow_large_frame_does_not() {
-    let mut world = World::unstarted(1, |config| config.frame_bytes_max = FRAME_BYTES_HARD);
-    let trickle = world.client(0);
-    let large = world.client(0);
-    let bytes = produce(PartitionId(1), Default::default(), 1, &vec![1; 8 << 20]);
-    let mut sent = bytes.chunks(100 << 10);
-    for second in 0..60 {
-        if !world.is_closed(trickle) {
-            world.send(trickle, &bytes[second..second + 1]);
-        }
-        world.send(large, sent.next().unwrap());
-        world.pass(Nanos::from_secs(1));
-    }
-    assert!(world.is_closed(trickle));
-    assert!(!world.is_closed(large));
-    assert_eq!(world.counter(0, "connections_timed_out"), 1);
 }
 
 #[test]

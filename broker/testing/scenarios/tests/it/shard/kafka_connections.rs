@@ -1,7 +1,7 @@
 //! Connections of Kafka's clients: large and pipelined requests, the limits of a fetch, bad input, and memory.
 
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::FRAME_TICKS_MAX;
+use corelog_base::limits::STALL_TICKS_MAX;
 use corelog_kafka::KafkaError;
 use corelog_kafka::codec::Records;
 use corelog_kafka::message::{
@@ -191,7 +191,7 @@ fn idle_connection_stays_open_and_one_that_stops_within_a_request_is_closed() {
     // The length and the head of a request, which leave no byte in the connection's buffer.
     let bytes = encode_request(&produce_to(0..1, 10), 3, 1, "");
     world.send(stalled, &bytes[..26]);
-    world.pass(Nanos::from_secs(u64::from(FRAME_TICKS_MAX) + 3));
+    world.pass(Nanos::from_secs(u64::from(STALL_TICKS_MAX) + 3));
     assert!(world.is_closed(stalled));
     assert!(!world.is_closed(idle));
 }

@@ -2,7 +2,7 @@
 
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::SEND_TICKS_MAX;
+use corelog_base::limits::STALL_TICKS_MAX;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::Produce;
@@ -124,7 +124,7 @@ fn client_that_does_not_read_is_paused_and_then_closed() {
     assert!(world.nodes[0].memory.used_bytes() < 64 << 20);
     world.send(other, &produce(partition, Durability::QuorumDurable, 2, &bytes));
     assert_eq!(count_replies(&mut world, other), (2, 0), "others are served");
-    world.pass(Nanos::from_secs(u64::from(SEND_TICKS_MAX) + 2));
+    world.pass(Nanos::from_secs(u64::from(STALL_TICKS_MAX) + 2));
     assert!(world.is_closed(deaf));
     assert_eq!(world.counter(0, "connections_stalled"), 1);
 }

@@ -61,6 +61,20 @@ fn connection_that_waits_for_the_disk_or_still_receives_is_not_replaced() {
 }
 
 #[test]
+fn frame_that_has_arrived_slowly_may_pause_for_longer_before_its_connection_is_replaced() {
+    let (mut world, partition, first, name) = connected();
+    let frame = produce(partition, DURABLE, 1, &batch("some text", 500));
+    for part in frame.chunks(100).take(5) {
+        world.send(first, part);
+        world.pass(Nanos::from_secs(1));
+    }
+    world.pass(Nanos::from_secs(2));
+    assert!(!may_replace(&mut world, name));
+    world.pass(Nanos::from_secs(2));
+    assert!(may_replace(&mut world, name));
+}
+
+#[test]
 fn producer_continues_its_sequence_after_twelve_idle_minutes() {
     let (mut world, partition, client, _) = connected();
     for sequence in 0..2 {

@@ -52,7 +52,7 @@ fn frame_above_the_limit_of_a_login_is_refused_at_its_header() {
 
 /// Frames that never end, and logins that never go on.
 #[test]
-fn unfinished_logins_hold_little_memory_and_end_after_five_seconds() {
+fn unfinished_logins_hold_little_memory_and_end_after_thirty_seconds() {
     let mut world = World::secured(1);
     let before = world.nodes[0].memory.used_bytes();
     let clients = [challenged(&mut world), challenged(&mut world)];
@@ -65,7 +65,7 @@ fn unfinished_logins_hold_little_memory_and_end_after_five_seconds() {
     assert!(world.nodes[0].memory.used_bytes() - before <= 4 * FRAME_BYTES_PRE_HELLO);
 
     let all = [clients, kafka_clients].concat();
-    world.pass(Nanos::from_secs(4));
+    world.pass(Nanos::from_secs(29));
     assert!(all.iter().all(|client| !world.is_closed(*client)));
     world.pass(Nanos::from_secs(3));
     assert!(all.iter().all(|client| world.is_closed(*client)));

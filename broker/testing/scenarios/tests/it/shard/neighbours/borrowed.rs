@@ -2,7 +2,7 @@
 
 use corelog_base::io::connection::Transport;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{FRAME_TICKS_MAX, LARGE_HOLDER_TICKS_MAX};
+use corelog_base::limits::{LARGE_HOLDER_TICKS_MAX, STALL_TICKS_MAX};
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     ApiVersionsRequest, DescribeConfigsRequest, DescribeConfigsRequestResource, FetchRequest,
@@ -274,7 +274,7 @@ fn frame_that_waits_too_long_for_memory_is_refused_and_its_connection_goes_on() 
     let last = application(&mut world, "careless");
     world.send(last, &frame);
     assert_eq!(world.take(last), []);
-    world.pass(Nanos::from_secs(u64::from(FRAME_TICKS_MAX) + 2));
+    world.pass(Nanos::from_secs(u64::from(STALL_TICKS_MAX) + 2));
     assert_eq!(world.take_one(last).error().code, ErrorCode::Overloaded);
     expect_served(&mut world, last, partitions[0], 100);
 }

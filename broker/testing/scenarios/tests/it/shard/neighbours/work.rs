@@ -3,7 +3,7 @@
 use corelog_base::io::connection::Transport;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{FRAME_TICKS_MAX, SLICE_WORK, SLOT_BYTES_MIN, STEP_WORK_MAX};
+use corelog_base::limits::{SLICE_WORK, SLOT_BYTES_MIN, STALL_TICKS_MAX, STEP_WORK_MAX};
 use corelog_base::planted::{self, Bug};
 use corelog_health::report::Fault;
 use corelog_kafka::KafkaError;
@@ -189,14 +189,19 @@ fn queued_batches_of_one_address_keep_no_other_from_the_helper_thread_when_memor
 }
 
 #[test]
-fn trickling_frame_times_out_although_its_connection_waits_for_turns() {
-    let mut world = World::new(1);
+fn trickling_frame_of_a_short_account_times_out_although_its_connection_waits_for_turns() {
+    let mut world = World::with(1, |config| config.connections_max = 128);
     let (rival, partitions) = world.orders(1);
     let frame = produce(partitions[0], Durability::None, 2, &batch("x", 1));
     let floods = [(); 8].map(|()| native(&mut world, 0, "careless"));
     let slow = native(&mut world, 0, "careless");
+    // The account uses up its share of the connections.
+    while world.counter(0, "connections_refused") == 0 {
+        let idle = world.connect(0);
+        world.ask(idle, 1, &Hello::new("careless"));
+    }
 
-    for byte in frame.chunks(1).take(FRAME_TICKS_MAX as usize + 2) {
+    for byte in frame.chunks(1).take(STALL_TICKS_MAX as usize + 2) {
         if world.is_closed(slow) {
             break;
         }

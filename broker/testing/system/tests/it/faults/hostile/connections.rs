@@ -11,7 +11,9 @@ use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_rig::load::wire;
 use socket2::{Domain, Socket, Type};
 
-/// The broker closes a connection whose frame takes more than 30 s. The rest is for a slow host.
+/// The slow connections fall silent after this time, since the broker need not close one that makes progress.
+const TRICKLE_SECONDS: u64 = 20;
+/// The broker closes them 30 s later. The rest is for a slow host.
 pub const SLOW_SECONDS_MAX: u64 = 90;
 
 /// Connections of one address, below the limit of the broker.
@@ -112,7 +114,10 @@ fn trickle(mut slow: Vec<TcpStream>, frame: &[u8]) -> usize {
     let start = Instant::now();
     for (second, byte) in (1..=SLOW_SECONDS_MAX).zip(&frame[1..]) {
         std::thread::sleep(Duration::from_secs(second).saturating_sub(start.elapsed()));
-        slow.retain_mut(|stream| !is_closed(stream) && stream.write_all(&[*byte]).is_ok());
+        let is_silent = second > TRICKLE_SECONDS;
+        slow.retain_mut(|stream| {
+            !is_closed(stream) && (is_silent || stream.write_all(&[*byte]).is_ok())
+        });
         if slow.is_empty() {
             break;
         }
