@@ -1,14 +1,17 @@
 //! Tests a broker and its client together, over real sockets and files.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
 use corelog::{Client, Durability, Error, ErrorCode, Header, Offset, Position, Record};
 use corelog_broker::Broker;
 use corelog_broker::config::Config;
+use corelog_protocol::batch::{BatchBuilder, NewRecord};
+use corelog_protocol::produce::Produce;
 
-use crate::support::{PATIENCE, real_directory, small_config, with_shards};
+use crate::support::{PATIENCE, greet, real_directory, small_config, with_shards};
 
 fn start(directory: &Path, shards: usize) -> Broker {
     Broker::start(with_shards(small_config(directory), shards)).expect("it starts")
@@ -230,5 +233,28 @@ fn waiting_consumer_receives_a_record_when_it_is_committed() {
         let batch = consumer.poll(PATIENCE).expect("sound").expect("a batch");
         assert_eq!(batch.first_offset, Offset(number));
     }
+    broker.stop();
+}
+
+/// The batches exceed what one turn of the shard takes, so the end of the stream arrives while most of them wait.
+#[test]
+fn batches_without_acknowledgment_are_stored_although_their_connection_closes_at_once() {
+    const BATCHES: usize = 5_000;
+    let Some(directory) = real_directory() else { return };
+    let broker = start(directory.path(), 1);
+    let client = client(&broker);
+    let partition = client.admin().create_topic("orders", 1).expect("created").places[0].partition;
+
+    let mut builder = BatchBuilder::new(1 << 20, 1);
+    builder
+        .push(&NewRecord { value: Some(&[b'v'; 200]), ..NewRecord::default() })
+        .expect("it fits");
+    let batch = builder.finish();
+    let head = Produce::new(partition, Durability::None).encode_head(2, batch.len());
+    let mut stream = greet(broker.address());
+    stream.write_all(&[&head, batch].concat().repeat(BATCHES)).expect("sent");
+    drop(stream);
+
+    read_all(&client, "orders", 1, BATCHES);
     broker.stop();
 }

@@ -178,6 +178,17 @@ impl RequestClass {
 }
 
 impl Request {
+    /// Whether the request can make its shard read records from the disk or the bucket.
+    pub fn may_read_storage(&self) -> bool {
+        match self {
+            Self::Fetch(..) | Self::Offsets(_) => true,
+            Self::Queue(request) => {
+                matches!(**request, QueueRequest::Fetch(_) | QueueRequest::Describe(_))
+            }
+            _ => false,
+        }
+    }
+
     #[inline]
     pub fn class(&self) -> RequestClass {
         match self {

@@ -71,6 +71,7 @@ struct Calls {
     in_flight: BTreeMap<OpId, Request>,
     issued: u64,
     counts: BucketCounts,
+    wanted_bytes: u64,
 }
 
 /// The URL of a bucket, and a name in it.
@@ -135,6 +136,12 @@ impl Bucket {
 
     pub fn counts(&self) -> BucketCounts {
         self.calls.borrow().counts
+    }
+
+    /// Bytes of all reads so far, before they are merged. A range counts when it is asked for, and a whole object when it
+    /// has arrived. Both happen while the reader is polled, so the owner of a job can tell its part.
+    pub fn wanted_bytes(&self) -> u64 {
+        self.calls.borrow().wanted_bytes
     }
 
     /// Waits until no other lane of the shard uploads. That bounds the memory of packs.
@@ -218,8 +225,14 @@ impl Bucket {
         name: &str,
         range: Option<Range<u32>>,
     ) -> Result<Bytes, BucketError> {
+        let range_bytes = range.as_ref().map_or(0, Range::len);
+        self.calls.borrow_mut().wanted_bytes += range_bytes as u64;
         match self.call(BucketOrder::Get { name: name.into(), range }).await? {
-            BucketDone::Read(bytes) => Ok(bytes),
+            BucketDone::Read(bytes) => {
+                self.calls.borrow_mut().wanted_bytes +=
+                    bytes.len().saturating_sub(range_bytes) as u64;
+                Ok(bytes)
+            }
             _ => Err(BucketError::damaged(name)),
         }
     }

@@ -16,6 +16,7 @@ pub fn event_number(event: &Event) -> u64 {
         }
         Event::Sent { conn } => 4 + (u64::from(conn.index) << 8),
         Event::Progressed { conn } => 36 + (u64::from(conn.index) << 8),
+        Event::PeerClosed { conn } => 37 + (u64::from(conn.index) << 8),
         Event::Closed { conn } => 5 + (u64::from(conn.index) << 8),
         Event::Disk { op, .. } => 6 + (op.0 << 8),
         Event::FromShard { from, .. } => 7 + (u64::from(from.0) << 8),

@@ -53,6 +53,8 @@ struct GrantedRange {
     count: u32,
     reads: bool,
     writes: bool,
+    /// Lookups by time need only this right, and read records all the same.
+    describes: bool,
 }
 
 impl Grants {
@@ -116,7 +118,10 @@ impl Grants {
         partition: PartitionId,
     ) -> Result<(), DenyReason> {
         let (reads, writes) = (operation == Operation::Read, operation == Operation::Write);
-        let is_known = |range: &GrantedRange| reads && range.reads || writes && range.writes;
+        let describes = operation == Operation::Describe;
+        let is_known = |range: &GrantedRange| {
+            reads && range.reads || writes && range.writes || describes && range.describes
+        };
         if self.subject.is_unchecked()
             || self.current_range(metadata, partition).is_some_and(is_known)
         {
@@ -130,14 +135,16 @@ impl Grants {
                 .ok_or(DenyReason::UnknownPartition(partition));
         };
         self.rights(metadata).require_topic_by_id(operation, &topic.name)?;
-        if (reads || writes)
+        if (reads || writes || describes)
             && let Some(range) =
                 topic.ranges.iter().find(|range| range.index_of(partition).is_some())
         {
             self.adopt_version(metadata);
-            self.add_range(GrantedRange { first: range.first, count: range.count, reads, writes });
+            let (first, count) = (range.first, range.count);
+            self.add_range(GrantedRange { first, count, reads, writes, describes });
             // A grant for which there is no room arrives here for each partition of the request.
-            if self.first_accesses.last().is_none_or(|last| last.topic.id != topic.id) {
+            let is_new = self.first_accesses.last().is_none_or(|last| last.topic.id != topic.id);
+            if is_new && !describes {
                 self.first_accesses.push(FirstAccess { operation, topic: Arc::clone(topic) });
             }
         }
@@ -155,12 +162,13 @@ impl Grants {
                 let range = &mut self.ranges[at];
                 range.reads |= new.reads;
                 range.writes |= new.writes;
+                range.describes |= new.describes;
             }
             Err(at) => {
                 if self.ranges.len() < RANGES_MAX && self.reserve(RANGE_BYTES) {
                     self.ranges.insert(at, new);
                 } else {
-                    self.is_incomplete |= new.reads;
+                    self.is_incomplete |= new.reads || new.describes;
                 }
             }
         }
@@ -206,7 +214,7 @@ impl Grants {
     }
 
     /// Decides all grants again after the rules have changed, and drops those that are gone. Returns whether the session
-    /// may have lost a right to read. Its waiting requests must end then.
+    /// may have lost a right to read or to look up. Its waiting requests must end then.
     #[must_use]
     pub fn review(&mut self, metadata: &State) -> bool {
         if self.security_version == metadata.security_version() {
@@ -220,8 +228,11 @@ impl Grants {
             if range.reads && !rights.on_topic(Operation::Read, &topic.name) {
                 (range.reads, has_lost) = (false, true);
             }
+            if range.describes && !rights.on_topic(Operation::Describe, &topic.name) {
+                (range.describes, has_lost) = (false, true);
+            }
             range.writes = range.writes && rights.on_topic(Operation::Write, &topic.name);
-            range.reads || range.writes
+            range.reads || range.writes || range.describes
         });
         let group_count = self.groups.len();
         self.groups.retain(|group| rights.on_group(Operation::Read, group));

@@ -509,6 +509,15 @@ impl Connections {
         progressed
     }
 
+    /// The connections that the peer has closed, and whose end no read will find, since they are paused.
+    pub fn paused_and_ended(&self) -> Vec<Conn> {
+        let is_chosen = |it: &Connection| it.reading == Reading::Paused && it.input == Input::Ended;
+        let chosen = (0..)
+            .zip(&self.entries)
+            .filter(|(_, entry)| entry.connection.as_ref().is_some_and(is_chosen));
+        chosen.map(|(index, entry)| Conn { index, generation: entry.generation }).collect()
+    }
+
     /// Closes the connections in which more than `stalls_max` calls have found an incomplete TLS record, and no progress.
     /// Time in which the shard does not read is not counted. Returns the number of closed connections.
     pub fn close_stalled(&mut self, stalls_max: u32) -> u64 {

@@ -107,7 +107,8 @@ pub async fn close_distrusted(core: Rc<Core>, keyring: Arc<Keyring>) {
     }
 }
 
-/// Tells the shard of the progress that it cannot see: in long sends, and within TLS records.
+/// Tells the shard of the progress that it cannot see: in long sends, and within TLS records. Also tells it of the
+/// paused connections whose client has left.
 ///
 /// An incomplete TLS record also gets the timeout of an incomplete frame here. It holds memory of the budget as well, but
 /// the shard has not seen its bytes.
@@ -121,6 +122,10 @@ pub async fn check_progress_loop(core: Rc<Core>) {
         });
         for conn in progressed {
             core.deliver(Event::Progressed { conn });
+            yield_if_due().await;
+        }
+        for conn in core.with(|inner| inner.connections.paused_and_ended()) {
+            core.deliver(Event::PeerClosed { conn });
             yield_if_due().await;
         }
     }

@@ -336,6 +336,7 @@ impl Machine for TestMachine {
             }
             Event::Sent { .. }
             | Event::Progressed { .. }
+            | Event::PeerClosed { .. }
             | Event::AddressesResolved { .. }
             | Event::SpaceMeasured { .. }
             | Event::DiskQuotasMeasured { .. }

@@ -23,7 +23,7 @@ use super::sieve::{Batches, Halt, Output, Sieve};
 use super::{PIECE_BYTES, ReadContext, Reads, Target, block_start, first_piece, hand_out};
 use crate::format::blocks;
 use crate::format::pages::Points;
-use crate::step::{LoadId, LogEvent, Purpose, Read, ReadId};
+use crate::step::{LoadId, LogEvent, Purpose, Read, ReadId, Requester};
 use crate::store::segment::SealedSegment;
 
 /// Disk orders that the gathers of a log share. Each may have one. The driver runs 64 at once, and commits must not wait.
@@ -36,6 +36,7 @@ pub struct Gather {
     id: ReadId,
     segment: ReadableSegment,
     receiver: Receiver,
+    requester: Requester,
     /// Sorted by partition, each partition once.
     wants: Vec<Want>,
     limits: Limits,
@@ -105,6 +106,29 @@ enum OrderState {
 }
 
 impl Gather {
+    pub fn new(
+        id: ReadId,
+        segment: ReadableSegment,
+        wants: Vec<Want>,
+        limits: Limits,
+        receiver: Receiver,
+        requester: Requester,
+    ) -> Self {
+        Self {
+            id,
+            segment,
+            receiver,
+            requester,
+            limits,
+            page_bytes: 0,
+            stage: Stage::Loading { pages: vec![None; wants.len()], reads: VecDeque::new() },
+            wants,
+            unordered: VecDeque::new(),
+            orders: VecDeque::new(),
+            first_order: 0,
+        }
+    }
+
     pub fn sequence(&self) -> u64 {
         self.segment.sequence
     }
@@ -266,6 +290,7 @@ impl Gather {
                 DiskOrder::Read { file: self.segment.file, position, slot, len: bytes as u32 };
             cx.common.order(cx.io, purpose, order);
             cx.common.counters.reads_cold_bytes += bytes;
+            self.requester.charge(bytes);
 
             let part = FilePart { slot, position, bytes };
             self.orders.push_back(Order { part, state: OrderState::InFlight, is_needed: true });
@@ -276,29 +301,8 @@ impl Gather {
 
 impl Reads {
     /// Starts a gather for wants that are sorted by partition.
-    pub(super) fn start_gather(
-        &mut self,
-        cx: &mut ReadContext<'_, '_>,
-        id: ReadId,
-        segment: ReadableSegment,
-        wants: Vec<Want>,
-        limits: Limits,
-        receiver: Receiver,
-    ) {
-        let count = wants.len();
-        let mut gather = Gather {
-            id,
-            segment,
-            receiver,
-            wants,
-            limits,
-            page_bytes: 0,
-            stage: Stage::Loading { pages: vec![None; count], reads: VecDeque::new() },
-            unordered: VecDeque::new(),
-            orders: VecDeque::new(),
-            first_order: 0,
-        };
-
+    pub(super) fn start_gather(&mut self, cx: &mut ReadContext<'_, '_>, mut gather: Gather) {
+        let (segment, count) = (gather.segment, gather.wants.len());
         let sealed = cx.segments.find_sealed(segment.sequence);
         if sealed.is_some_and(|sealed| sealed.trailer().is_some()) {
             gather.take_pages(cx, &mut self.pages, 0..count);
@@ -322,6 +326,7 @@ impl Reads {
             id,
             segment,
             receiver: Receiver::Reader,
+            requester: cx.common.requester.clone(),
             wants: Vec::new(),
             limits: Limits::of(positions.end - positions.start),
             page_bytes: 0,
@@ -357,7 +362,8 @@ impl Reads {
     }
 
     fn advance_gather(&mut self, cx: &mut ReadContext<'_, '_>, mut gather: Gather) {
-        if cx.is_closing {
+        let is_wanted = !cx.is_closing && !gather.requester.has_left();
+        if !is_wanted {
             gather.stop_reading();
         }
         // Nothing is left to read in this stage. If it has loaded index pages, the plan now lists
@@ -365,7 +371,7 @@ impl Reads {
         if gather.orders.is_empty() && gather.unordered.is_empty() {
             gather.plan(cx);
         }
-        if !cx.is_closing && gather.receiver != Receiver::Canceled {
+        if is_wanted && gather.receiver != Receiver::Canceled {
             gather.give_orders(cx, ORDERS_MAX.div_ceil(self.gathers.len() + 1));
         }
         if !gather.orders.is_empty() {
@@ -387,9 +393,14 @@ impl Reads {
 
         let (found, output) = sieve.finish();
         match gather.receiver {
-            Receiver::Reader => {
-                self.answer_reader(cx, gather.id, gather.segment, &gather.wants[0], &found)
-            }
+            Receiver::Reader => self.answer_reader(
+                cx,
+                gather.id,
+                gather.requester,
+                gather.segment,
+                &gather.wants[0],
+                &found,
+            ),
             Receiver::Canceled => {}
             Receiver::Load(load) => {
                 let gathered = Gathered { found, output, stop, order_count: gather.first_order };
@@ -404,13 +415,14 @@ impl Reads {
         &mut self,
         cx: &mut ReadContext<'_, '_>,
         read: ReadId,
+        requester: Requester,
         segment: ReadableSegment,
         want: &Want,
         found: &[Batches],
     ) {
         let mut pieces = Vec::new();
         let answer = match found.first().filter(|batches| batches.bytes > 0) {
-            _ if cx.is_closing => Read::Failed,
+            _ if cx.is_closing || requester.has_left() => Read::Failed,
             Some(batches) => {
                 for piece in &batches.pieces {
                     hand_out(cx.io.memory, *piece, &mut pieces);
@@ -427,6 +439,7 @@ impl Reads {
                 return self.start_walk(
                     cx,
                     read,
+                    requester,
                     segment,
                     Target::Partition(selection),
                     first_piece(bytes_max),

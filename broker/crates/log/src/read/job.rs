@@ -24,7 +24,7 @@ use crate::format::blocks;
 use crate::format::footer::IndexPoint;
 use crate::format::pages::Points;
 use crate::state::clock::corrected_time;
-use crate::step::{LaneRead, Located, LogEvent, Lookup, Purpose, Read, ReadId};
+use crate::step::{LaneRead, Located, LogEvent, Lookup, Purpose, Read, ReadId, Requester};
 use crate::store::segment::SealedSegment;
 
 impl Target {
@@ -46,7 +46,8 @@ impl Reads {
             true => self.has_room(cx, segment).then(|| self.next_id())?,
             false => self.admit(cx, segment)?,
         };
-        self.start_walk(cx, id, segment, target, piece_bytes);
+        let requester = cx.common.requester.clone();
+        self.start_walk(cx, id, requester, segment, target, piece_bytes);
         Some(id)
     }
 
@@ -55,6 +56,7 @@ impl Reads {
         &mut self,
         cx: &mut ReadContext<'_, '_>,
         id: ReadId,
+        requester: Requester,
         segment: ReadableSegment,
         target: Target,
         piece_bytes: u64,
@@ -62,6 +64,7 @@ impl Reads {
         let slot = cx.io.memory.allocate(BLOCK_BYTES);
         self.jobs.push(Job {
             id,
+            requester,
             segment,
             target,
             cursor: SegmentCursor::new(cx.common.config.lane, segment.nonce, segment.end_position),
@@ -200,6 +203,7 @@ impl Reads {
         } else {
             cx.common.counters.reads_cold_bytes += bytes;
         }
+        job.requester.charge(bytes);
         let order = DiskOrder::Read { file, position, slot, len: bytes as u32 };
         cx.common.order(cx.io, Purpose::Read(job.id), order);
     }
@@ -213,7 +217,7 @@ impl Reads {
     ) -> Option<ReadOutcome> {
         let at = self.jobs.iter().position(|job| job.id == read)?;
         let job = &mut self.jobs[at];
-        if job.is_canceled || cx.is_closing {
+        if job.is_canceled || job.requester.has_left() || cx.is_closing {
             return self.finish_failed(cx, at);
         }
 

@@ -13,7 +13,7 @@ use super::place::{ReadableSegment, locate_want};
 use super::plan::{Limits, Stop, TOGETHER_BYTES, Want};
 use super::shelf::{Shelf, Stock};
 use super::{ReadContext, is_only_on_disk};
-use crate::step::LoadId;
+use crate::step::{LoadId, Requester};
 use crate::store::segments::Segments;
 
 /// A point that is read alone wastes about one block. From this average size on, that is less than a tenth.
@@ -24,6 +24,7 @@ const ORDERS_PER_WAKE: usize = 32;
 #[derive(Debug)]
 pub struct Load {
     id: LoadId,
+    requester: Requester,
     /// The partitions that need further batches. Sorted, each partition once.
     partitions: Vec<PartitionProgress>,
     /// Includes the bytes of the gather in flight.
@@ -117,6 +118,7 @@ impl Load {
         partitions.dedup_by_key(|progress| progress.partition);
         Self {
             id,
+            requester: cx.common.requester.clone(),
             partitions,
             bytes_left: bytes,
             first_sequence,
@@ -130,6 +132,10 @@ impl Load {
         self.id
     }
 
+    pub fn requester(&self) -> &Requester {
+        &self.requester
+    }
+
     pub fn bytes_left(&self) -> usize {
         self.bytes_left
     }
@@ -139,7 +145,7 @@ impl Load {
     }
 
     pub fn is_complete(&self) -> bool {
-        self.bytes_left == 0 || self.partitions.is_empty()
+        self.bytes_left == 0 || self.partitions.is_empty() || self.requester.has_left()
     }
 
     /// Whether both loads need the same batch next, and so are probably for the same consumer.
@@ -154,6 +160,7 @@ impl Load {
 
     /// Goes on with the partitions of the consumer's latest fetch. Two loads would read the same blocks.
     pub fn take_over(&mut self, later: Self) {
+        self.requester = later.requester;
         self.partitions = later.partitions;
         self.first_sequence = later.first_sequence;
         self.bytes_left = self.bytes_left.max(later.bytes_left);

@@ -161,7 +161,11 @@ impl Reads {
 
             self.shelf.drop_fetched(cx.io.memory, FETCHED_BYTES_MAX.min(read_bytes_max / 2));
             let read = self.issue_id(cx);
-            self.start_gather(cx, read, segment, wants, limits, Receiver::Load(id));
+            let requester = self.loads[at].requester().clone();
+            self.start_gather(
+                cx,
+                Gather::new(read, segment, wants, limits, Receiver::Load(id), requester),
+            );
         }
     }
 

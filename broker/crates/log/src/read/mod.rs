@@ -68,7 +68,9 @@ use crate::format::{COMMITS_START, blocks};
 use crate::state::clock;
 use crate::state::partitions::{Partition, Partitions};
 use crate::state::tail::Tail;
-use crate::step::{Common, Io, LaneRead, Located, LogConfig, LogEvent, Lookup, Read, ReadId};
+use crate::step::{
+    Common, Io, LaneRead, Located, LogConfig, LogEvent, Lookup, Read, ReadId, Requester,
+};
 use crate::store::segment::POINT_EVERY_BYTES;
 use crate::store::segments::Segments;
 use crate::write::writer::Writer;
@@ -92,6 +94,7 @@ enum Target {
 #[derive(Debug)]
 struct Job {
     id: ReadId,
+    requester: Requester,
     segment: ReadableSegment,
     target: Target,
     cursor: SegmentCursor,
@@ -323,14 +326,10 @@ impl Reads {
         match locate_want(cx, partition, offset, bytes_max) {
             Ok((segment, want)) => {
                 let Some(id) = self.admit(cx, segment) else { return Read::Busy };
-                self.start_gather(
-                    cx,
-                    id,
-                    segment,
-                    vec![want],
-                    Limits::of(bytes_max),
-                    Receiver::Reader,
-                );
+                let (limits, requester) = (Limits::of(bytes_max), cx.common.requester.clone());
+                let gather =
+                    Gather::new(id, segment, vec![want], limits, Receiver::Reader, requester);
+                self.start_gather(cx, gather);
                 Read::Waiting(id)
             }
             Err(lost) => {

@@ -63,6 +63,8 @@ pub struct Common {
     /// Free bytes of the disk at the last look.
     pub free_bytes: Option<u64>,
     pub segment_nonces: SegmentNonces,
+    /// The client for which the current call reads.
+    pub requester: super::Requester,
     /// Disk orders in flight. There are few, so a list is enough.
     orders: Vec<Ordered>,
     /// Follows the disk orders themselves. So a stop also closes the files of a task that it has cut short.
@@ -79,6 +81,7 @@ impl Common {
             failure: None,
             free_bytes: None,
             segment_nonces: SegmentNonces::new(secret, random.next_u64()),
+            requester: super::Requester::default(),
             orders: Vec::with_capacity(64),
             open_files: BTreeSet::new(),
             random,

@@ -21,6 +21,7 @@ mod lifecycle;
 mod nonces;
 mod pace;
 mod producer_info;
+mod requester;
 mod settings;
 mod ticks;
 
@@ -37,5 +38,6 @@ pub use lifecycle::{Lifecycle, Phase};
 pub use nonces::SegmentNonces;
 pub use pace::{Pace, Priority};
 pub use producer_info::ProducerInfo;
+pub use requester::Requester;
 pub use settings::{FlushMethod, LogSettings};
 pub use ticks::Ticks;

@@ -21,7 +21,7 @@ use crate::compact::Compactor;
 use crate::read::{
     BucketReads, ColdFetch, ReadContext, ReadOutcome, Reads, TimestampFilter, is_only_on_disk,
 };
-use crate::step::{ColdSource, Io, LaneRead, LoadId, LogEvent, Lookup, Read, ReadId};
+use crate::step::{ColdSource, Io, LaneRead, LoadId, LogEvent, Lookup, Read, ReadId, Requester};
 
 impl Log {
     /// The reads, the compactor as one of their users, and the parts of the log that they need.
@@ -50,6 +50,11 @@ impl Log {
         let is_closing = self.lifecycle.is_closing();
         let cx = ReadContext { io, common, tail, writer, segments, partitions, is_closing };
         (&mut self.bucket_reads, cx)
+    }
+
+    /// The reads, loads and searches that begin from now on belong to `requester`.
+    pub fn set_requester(&mut self, requester: Requester) {
+        self.common.requester = requester;
     }
 
     /// Reads whole batches of a partition, from the one that contains `offset`: about `bytes_max` bytes, and at least

@@ -1,11 +1,16 @@
 //! Offsets requests: the bounds of partitions, and searches for a record by append time or timestamp, or for a lag. A search
 //! may read the disk, so the queries of a request run one after the other.
+//!
+//! A search pauses while its client has read more than its quota, and ends when its client leaves.
 
-use corelog_api::{Caller, Reply};
+use std::collections::BTreeSet;
+
+use corelog_api::{Caller, Callers, Reply};
 use corelog_base::account::Use;
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::task::{Pending, Task};
+use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::SLICE_WORK;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_log::{LoadId, Lookup, Read, ReadId, TimestampFilter};
@@ -19,7 +24,8 @@ use super::timestamp_search::{CostlyBatch, READ_BYTES, SearchStep, TimestampSear
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner};
 use crate::lanes::partitions::Partitions;
-use crate::route::{refused_offsets, unknown_partition};
+use crate::route::{CallerIndex, refused_offsets, unknown_partition};
+use crate::step::lifecycle::Lifecycle;
 use crate::step::loan::Loan;
 use crate::step::offload::TaskOwner;
 use crate::step::turns::{Demand, Turns};
@@ -30,9 +36,17 @@ use crate::{Cx, LaneIndex};
 /// Work of one request in its turn. The last batch may exceed it.
 const TURN_WORK: u64 = SLICE_WORK / 4;
 
+/// A request of this age begins no further search if it has had to wait for its quota. So the client gets the other answers
+/// before it times out, and repeats only the rest.
+const QUOTA_WAIT_MAX: Nanos = Nanos::from_secs(5);
+/// A paused request looks again at this interval, and so notices a raised quota.
+const QUOTA_PAUSE_MAX: Nanos = Nanos::from_millis(500);
+
 #[derive(Debug)]
 struct OffsetsJob {
     caller: Caller,
+    started_at: Monotonic,
+    has_paused: bool,
     queries: Vec<OffsetsQuery>,
     answers: Vec<OffsetsAnswer>,
     /// The search of the first unanswered query, once it has begun.
@@ -45,6 +59,8 @@ struct Searching {
     /// Has the bounds from the beginning of the search. A client that finds no record starts at this high watermark.
     answer: OffsetsAnswer,
     search: Search,
+    /// The search has called the log. It then runs to its end, or its client would pay for the same bytes again.
+    is_begun: bool,
 }
 
 #[derive(Debug)]
@@ -78,6 +94,9 @@ enum Progress {
 #[derive(Debug, Default)]
 pub(crate) struct OffsetsJobs {
     jobs: Jobs<OffsetsJob>,
+    by_caller: CallerIndex,
+    /// Requests that wait for their quota, by the end of their pause.
+    paused: BTreeSet<(Monotonic, JobId)>,
     /// Requests that continue at the end of this step, or in the next turn.
     ready: Turns<JobId>,
     /// Requests whose search has met a corrupt record in this lane, until [`Self::end_at_corruption`].
@@ -98,6 +117,32 @@ impl OffsetsJobs {
     /// Repeats the call of the log that a request was waiting for.
     pub fn retry(&mut self, id: JobId) {
         self.ready.push_back(id);
+    }
+
+    #[inline]
+    pub fn next_wake(&self) -> Option<Monotonic> {
+        self.paused.first().map(|&(until, _)| until)
+    }
+
+    /// Continues the requests whose pause is over.
+    pub fn wake(&mut self, now: Monotonic) {
+        for (_, id) in self.paused.extract_if(..=(now, JobId::unpack(u64::MAX)), |_| true) {
+            self.ready.push_back(id);
+        }
+    }
+
+    /// Ends the requests of these callers, whose client has left. Returns the callers, which have no reply yet.
+    /// The log ends their reads by itself.
+    pub fn abandon(&mut self, cx: &mut Cx<'_>, callers: Callers) -> Vec<Caller> {
+        let ids = self.by_caller.jobs_of(callers);
+        ids.into_iter().filter_map(|id| Some(self.remove(cx, id)?.caller)).collect()
+    }
+
+    fn remove(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<OffsetsJob> {
+        let job = self.jobs.remove(id)?;
+        self.by_caller.remove(job.caller, id);
+        cx.release(job.loan.bytes());
+        Some(job)
     }
 
     pub fn take_damaged(&mut self) -> Option<(JobId, LaneIndex)> {
@@ -158,6 +203,7 @@ impl OffsetsJobs {
 
 /// Runs offsets requests.
 pub(crate) struct OffsetsHandler<'a> {
+    pub lifecycle: &'a Lifecycle,
     pub connections: &'a mut Connections,
     pub lanes: &'a mut Lanes,
     pub partitions: &'a Partitions,
@@ -177,12 +223,15 @@ impl OffsetsHandler<'_> {
         let answers = Vec::with_capacity(queries.len());
         let job = OffsetsJob {
             caller,
+            started_at: cx.now.monotonic,
+            has_paused: false,
             queries,
             answers,
             searching: None,
             loan: cx.loan(Use::Requests, held_bytes),
         };
         let id = self.offsets.jobs.insert(job);
+        self.offsets.by_caller.insert(caller, id);
         // Searches wait for `run_ready`, which limits the work of all requests together.
         self.run(cx, id, 0);
     }
@@ -201,7 +250,7 @@ impl OffsetsHandler<'_> {
     /// Continues with the first unanswered query. Searches stop after this much work.
     fn run(&mut self, cx: &mut Cx<'_>, id: JobId, work: u64) {
         let stop_at = cx.work.total() + work;
-        let OffsetsJobs { jobs, ready, damaged, codec, .. } = &mut *self.offsets;
+        let OffsetsJobs { jobs, ready, paused, damaged, codec, .. } = &mut *self.offsets;
         let Some(job) = jobs.get_mut(id) else { return };
         while let Some(&query) = job.queries.get(job.answers.len()) {
             let begun = job.searching.take();
@@ -232,7 +281,24 @@ impl OffsetsHandler<'_> {
             if cx.work.total() >= stop_at {
                 return ready.push_back(id);
             }
-            match searching.call_log(cx, lane, codec) {
+
+            let now = cx.now.monotonic;
+            let is_late = !searching.is_begun && now >= job.started_at + QUOTA_WAIT_MAX;
+            if job.has_paused && (is_late || self.lifecycle.is_stopping()) {
+                job.searching = None;
+                job.answers.push(refused_offsets(query.partition, ErrorCode::QuotaExceeded));
+                continue;
+            }
+            let requester = match self.connections.metering().admit_read(cx, job.caller) {
+                Ok(requester) => requester,
+                Err(paid_at) => {
+                    job.has_paused = true;
+                    paused.insert((paid_at.min(now + QUOTA_PAUSE_MAX), id));
+                    return;
+                }
+            };
+            searching.is_begun = true;
+            match lane.read_for(requester, |lane| searching.call_log(cx, lane, codec)) {
                 Progress::Continues => continue,
                 Progress::Costly(batch) => {
                     searching.offload(cx, &job.loan, id, batch);
@@ -252,8 +318,7 @@ impl OffsetsHandler<'_> {
             return;
         }
 
-        if let Some(job) = jobs.remove(id) {
-            cx.release(job.loan.bytes());
+        if let Some(job) = self.offsets.remove(cx, id) {
             self.connections.reply(cx, job.caller, Ok(Reply::Offsets(job.answers)));
         }
     }
@@ -317,7 +382,7 @@ impl Searching {
             }
             Some(OffsetSearch::HighestTimestamp) => by_timestamp(i64::MIN, true),
         };
-        Ok(Self { answer, search })
+        Ok(Self { answer, search, is_begun: false })
     }
 
     /// `None` while the search goes on.

@@ -10,7 +10,7 @@ use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::view::View;
 use corelog_health::report::Fault;
-use corelog_log::{Appended, LoadId, Log, LossKind, LostFile, Read, ReadId};
+use corelog_log::{Appended, LoadId, Log, LossKind, LostFile, Read, ReadId, Requester};
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, Offset, PartitionId};
 use corelog_protocol::produce::StageTimes;
 use corelog_protocol::{Durability, ErrorCode};
@@ -272,6 +272,14 @@ impl Lane {
     /// A read is complete. Returns the job that still waits for it.
     pub fn take_read_owner(&mut self, read: ReadId) -> Option<ReadOwner> {
         self.reads.remove(&read)
+    }
+
+    /// Runs `call`. The reads, loads and searches that it begins belong to `requester`.
+    pub fn read_for<T>(&mut self, requester: Requester, call: impl FnOnce(&mut Self) -> T) -> T {
+        self.log.set_requester(requester);
+        let result = call(self);
+        self.log.set_requester(Requester::default());
+        result
     }
 
     pub fn cancel_read(&mut self, read: ReadId) {

@@ -11,7 +11,7 @@
 //! `route` does not check that this shard *leads* a partition: the handler does. `docs/internals/CONTRIBUTING.md` lists
 //! the steps for a new kind of request.
 
-use corelog_api::refusal::{NOT_LEADER, REMOVED, STOPPING};
+use corelog_api::refusal::{CANCELED, NOT_LEADER, REMOVED, STOPPING};
 use corelog_api::{
     AdminRequest, AdminRoute, Allowed, Caller, Callers, FetchRound, Grants, Invalid, Refusal,
     Relay, Request, Subject, Ticket,
@@ -28,7 +28,7 @@ use crate::admin::{access, freshness, space};
 use crate::data::fetch::Fetches;
 use crate::route::{Merged, Part, partition_owner};
 use crate::step::work::cost;
-use crate::wire::{Flow, loans, rights};
+use crate::wire::{Flow, ReaderId, loans, rights};
 
 /// Where a client's request runs.
 enum Route {
@@ -173,6 +173,9 @@ impl Parts {
             return Err(REMOVED);
         }
         within_limit?;
+        if self.is_abandoned_read(cx, caller, request) {
+            return Err(CANCELED);
+        }
         if let Request::Fetch(fetch, dialect) = request {
             cx.counters.fetches +=
                 u64::from(caller.is_client() && dialect.round() == FetchRound::First);
@@ -246,6 +249,11 @@ impl Parts {
 
     /// Passes a request to its handler on this shard.
     pub(super) fn execute(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Allowed) {
+        // The client may have left while the request waited for a confirmation.
+        if self.is_abandoned_read(cx, caller, &request) {
+            return self.connections.refuse(cx, caller, CANCELED);
+        }
+
         let (request, subject) = request.into_parts();
         match request {
             Request::Produce(_) => unreachable!("`dispatch` executes it"),
@@ -377,17 +385,46 @@ impl Parts {
         }
     }
 
-    /// A connection is closed: releases what its fetches hold. Batches stay in the log, and changes of the
-    /// metadata go on.
+    /// A connection is closed: ends its reads. Batches stay in the log, and changes of the metadata go on.
     pub(super) fn cancel_requests(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let callers = Callers::OfConnection(conn);
-        self.fetches().abandon(cx, callers);
+        self.cancel_reads(cx, callers);
         self.cancel_unconfirmed(cx, callers);
         for part in self.fan_outs.abandon(cx, callers) {
-            self.fetches().abandon(cx, Callers::One(part));
-            self.forwards.finish_fetch(cx, part);
+            self.cancel_reads(cx, Callers::One(part));
             self.unconfirmed.cancel(cx, Callers::One(part));
         }
+    }
+
+    /// A connection will close once its last replies have left, or its last writes are read. Its reads end now, on all
+    /// shards, because that may take long (I21).
+    pub(super) fn on_client_leaving(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        if !self.connections.sessions().contains(conn) {
+            return;
+        }
+        let callers = Callers::OfConnection(conn);
+        self.connections.metering().on_reader_leaving(ReaderId { shard: cx.config.shard, conn });
+        self.cancel_reads(cx, callers);
+        for part in self.fan_outs.open_parts(callers) {
+            self.cancel_reads(cx, Callers::One(part));
+        }
+        self.forwards.cancel_reads(cx, conn);
+    }
+
+    /// Ends the fetches and lookups of these callers on this shard.
+    pub(super) fn cancel_reads(&mut self, cx: &mut Cx<'_>, callers: Callers) {
+        let mut canceled = self.fetches().abandon(cx, callers);
+        canceled.extend(self.offsets.abandon(cx, callers));
+        for caller in canceled {
+            self.connections.refuse(cx, caller, CANCELED);
+        }
+    }
+
+    /// Whether this is a read of a connection that is about to close.
+    #[inline]
+    fn is_abandoned_read(&self, cx: &Cx<'_>, caller: Caller, request: &Request) -> bool {
+        matches!(request, Request::Fetch(..) | Request::Offsets(_))
+            && self.connections.quotas().is_leaving(cx, caller)
     }
 
     /// Ends the requests of these callers that wait at a group, a queue or a transaction coordinator.

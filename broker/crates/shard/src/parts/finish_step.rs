@@ -70,6 +70,10 @@ impl Parts {
         if self.progress_controlled_shutdown(cx) {
             self.handle_log_events(cx);
         }
+        while let Some(conn) = self.connections.sessions_mut().take_leaving() {
+            self.on_client_leaving(cx, conn);
+        }
+        self.connections.metering().charge_reads(cx);
         self.deletions().answer_finished(cx);
         self.merge_parts(cx);
         if self.connections.exchanges().demand() == Demand::Prompt {

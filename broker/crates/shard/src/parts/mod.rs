@@ -80,7 +80,7 @@ use crate::step::event::Event;
 use crate::step::lifecycle::Lifecycle;
 use crate::step::message::ShardMessage;
 use crate::step::timers::{Tick, Timers};
-use crate::wire::{Connections, Handshakes, Intake, Links, Receiver};
+use crate::wire::{Connections, Handshakes, Intake, Links, ReaderId, Receiver};
 use crate::{Cx, LaneIndex};
 
 /// The owners of a shard's state. Passes each event to its handler.
@@ -177,6 +177,7 @@ impl Parts {
 
     fn offsets(&mut self) -> OffsetsHandler<'_> {
         OffsetsHandler {
+            lifecycle: &self.lifecycle,
             connections: &mut self.connections,
             lanes: &mut self.lanes,
             partitions: &self.partitions,
@@ -284,6 +285,7 @@ impl Parts {
             Event::Received { conn, piece } => self.on_received(cx, conn, piece),
             Event::Sent { conn } => self.connections.sessions_mut().on_sent(conn),
             Event::Progressed { conn } => self.connections.sessions_mut().on_progressed(conn),
+            Event::PeerClosed { conn } => self.on_client_leaving(cx, conn),
             Event::Closed { conn } => self.on_closed(cx, conn),
             Event::Verified { conn, verdict } => {
                 self.intake.login(&mut self.connections).on_verified(cx, conn, verdict)
@@ -355,7 +357,11 @@ impl Parts {
 
     fn on_shard_message(&mut self, cx: &mut Cx<'_>, from: ShardId, message: ShardMessage) {
         match message {
-            ShardMessage::Request { token, request } => {
+            ShardMessage::Request { token, request, read_payer } => {
+                if request.may_read_storage() {
+                    let reader = ReaderId { shard: from, conn: token.conn };
+                    self.connections.metering().set_remote_payer(reader, read_payer);
+                }
                 cx.counters.requests_adopted += u64::from(!matches!(*request, Request::Admin(_)));
                 cx.counters.produces_adopted += u64::from(matches!(*request, Request::Produce(..)));
                 // A forwarded batch waits in its lane, so the flow is always `Done`.
@@ -368,9 +374,15 @@ impl Parts {
             ShardMessage::FinishFetch { token } => {
                 self.finish_fetch(cx, Caller::Shard { shard: from, token })
             }
+            ShardMessage::CancelReads { conn } => {
+                self.connections.metering().on_reader_leaving(ReaderId { shard: from, conn });
+                self.cancel_reads(cx, Callers::ForwardedFor { shard: from, conn });
+            }
             ShardMessage::ConnectionClosed { conn } => {
+                self.connections.metering().on_reader_closed(ReaderId { shard: from, conn });
                 self.on_client_gone(cx, ConnectionId { shard: from, conn });
                 let callers = Callers::ForwardedFor { shard: from, conn };
+                self.cancel_reads(cx, callers);
                 self.cancel_unconfirmed(cx, callers);
                 self.cancel_hosted(cx, callers);
             }

@@ -10,7 +10,7 @@ use super::Parts;
 use crate::lanes::waiting::{Awaited, Source};
 use crate::step::offload::TaskOwner;
 use crate::step::work::cost;
-use crate::wire::{Closed, Flow, Input, NextFrame, Throttled, Unparsed, Wait};
+use crate::wire::{Closed, Flow, Input, NextFrame, ReaderId, Throttled, Unparsed, Wait};
 use crate::{Cx, LaneIndex};
 
 impl Parts {
@@ -25,6 +25,7 @@ impl Parts {
             }
             Closed::LinkLost((broker, shard)) => return self.on_peer_down(cx, broker, shard),
         }
+        self.connections.metering().on_reader_closed(ReaderId { shard: cx.config.shard, conn });
         self.watches().forget(cx, conn);
         self.forwards.on_connection_closed(cx, conn);
         self.on_client_gone(cx, ConnectionId { shard: cx.config.shard, conn });

@@ -146,8 +146,9 @@ const FETCHES: Waiter = Waiter {
 const LOOKUPS: Waiter = Waiter {
     demand: |parts, _| parts.offsets.demand(),
     on_turn: Parts::run_lookups,
+    deadline: |parts, _| parts.offsets.next_wake(),
+    on_woken: |parts, cx| parts.offsets.wake(cx.now.monotonic),
     is_idle: |parts| parts.offsets.is_empty(),
-    ..DEFAULTS
 };
 
 const WATCHES: Waiter = Waiter {

@@ -45,8 +45,9 @@ pub(crate) struct Forwards {
     long_poll_places: Places<FORWARDS_MAX>,
     /// The requests that may wait on the other shard, and have not been told to finish.
     waiting: CallerIndex,
-    /// The shards to which each open connection has sent heartbeats of a group's member. They must learn when it closes.
-    coordinators: BTreeMap<Conn, BTreeSet<ShardId>>,
+    /// The shards to which each open connection has sent reads, or heartbeats of a group's member. They must learn when it
+    /// closes.
+    interested_shards: BTreeMap<Conn, BTreeSet<ShardId>>,
 }
 
 #[derive(Debug)]
@@ -123,15 +124,23 @@ impl Forwards {
             self.waiting.insert(caller, id);
         }
         let token = token_of(caller, id);
+        let is_read = request.may_read_storage();
         let watches_connection = match request {
             Request::Group(request) => matches!(**request, GroupRequest::Heartbeat(_)),
-            Request::Queue(request) => matches!(**request, QueueRequest::Fetch(_)),
-            _ => false,
+            _ => is_read,
         };
         if watches_connection {
-            self.coordinators.entry(token.conn).or_default().insert(shard);
+            self.interested_shards.entry(token.conn).or_default().insert(shard);
         }
-        cx.send_to_shard(shard, ShardMessage::Request { token, request: allowed });
+        let read_payer = if is_read { connections.metering().read_payer(token.conn) } else { None };
+        cx.send_to_shard(shard, ShardMessage::Request { token, request: allowed, read_payer });
+    }
+
+    /// Tells the shards that read for a connection to stop. They still reply to the requests.
+    pub fn cancel_reads(&self, cx: &mut Cx<'_>, conn: Conn) {
+        for &shard in self.interested_shards.get(&conn).into_iter().flatten() {
+            cx.send_to_shard(shard, ShardMessage::CancelReads { conn });
+        }
     }
 
     /// Tells the other shard to answer a part of a fetch now.
@@ -141,11 +150,11 @@ impl Forwards {
         }
     }
 
-    /// Tells each shard on which requests of this connection wait, or which has its members or workers, once. The shard still
+    /// Tells each shard on which requests of this connection wait, or which has its reads, members or workers, once. The shard still
     /// replies to the requests.
     pub fn on_connection_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let waiting = self.take_waiting(Callers::OfConnection(conn));
-        let mut shards = self.coordinators.remove(&conn).unwrap_or_default();
+        let mut shards = self.interested_shards.remove(&conn).unwrap_or_default();
         shards.extend(waiting.into_iter().map(|(_, shard)| shard));
         for shard in shards {
             cx.send_to_shard(shard, ShardMessage::ConnectionClosed { conn });

@@ -35,6 +35,9 @@ pub enum Event {
     Sent { conn: Conn },
     /// In the last seconds, the kernel has taken a part of a send, or a part of a TLS record has arrived.
     Progressed { conn: Conn },
+    /// The remote side has closed a connection that the shard has paused. Its last bytes can still be read, and `Closed`
+    /// follows them. May be repeated.
+    PeerClosed { conn: Conn },
     /// Last event of a connection: the remote side closed it, or `Effect::Close` was carried out. Incomplete sends
     /// never complete; the driver has released their memory.
     Closed { conn: Conn },

@@ -27,6 +27,8 @@ pub enum ShardMessage {
     Request {
         token: Token,
         request: Allowed,
+        /// The entity whose quota limits the reads of the disk and the bucket, if the request may cause some.
+        read_payer: Option<QuotaEntity>,
     },
     Reply {
         token: Token,
@@ -36,8 +38,12 @@ pub enum ShardMessage {
     FinishFetch {
         token: Token,
     },
-    /// A connection of the sender is closed. Its forwarded requests of groups and queues must be answered now, and
-    /// the grace of its members begins.
+    /// A connection of the sender is about to close. Its forwarded reads must be answered now.
+    CancelReads {
+        conn: Conn,
+    },
+    /// A connection of the sender is closed. Its forwarded reads and requests of groups and queues must be answered now,
+    /// and the grace of its members begins.
     ConnectionClosed {
         conn: Conn,
     },
@@ -98,8 +104,8 @@ pub enum WatchMessage {
 #[derive(Clone, Debug)]
 pub struct QuotaUse {
     pub entity: QuotaEntity,
-    /// Bytes in, bytes out, requests, producer ids and work.
-    pub amounts: [u64; 5],
+    /// Bytes in, bytes out, requests, producer ids, work, and bytes read.
+    pub amounts: [u64; 6],
     /// Connections opened, less those closed.
     pub connections: i64,
 }

@@ -59,6 +59,6 @@ pub(crate) use intake::{Closed, Intake};
 pub(crate) use kafka::reader::KafkaBatch;
 pub(crate) use links::{Handshakes, LinkInput, LinkSender, Links, PeerMessage, PeerShard};
 pub(crate) use native::decode::Input;
-pub(crate) use quotas::Throttled;
+pub(crate) use quotas::{ReaderId, Throttled};
 pub(crate) use receive::{Flow, Frame, NextFrame, Receiver, Unparsed};
 pub(crate) use session::Wait;

@@ -4,17 +4,19 @@
 mod search;
 mod shelf;
 
+use std::future::poll_fn;
+
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_history::Index;
 use corelog_history::cut::Alarm;
+use corelog_history::{Bucket, Index, Job};
 use corelog_protocol::ids::{Offset, PartitionId};
 use search::Searches;
 use shelf::Shelf;
 
 use super::ReadContext;
 use crate::state::tail::Tail;
-use crate::step::{Common, LogConfig, LogEvent};
+use crate::step::{Common, LogConfig, LogEvent, Requester};
 
 /// How long a failed read is reported, and how long an unused index stays cached.
 const READ_MEMORY: Nanos = Nanos::from_secs(60);
@@ -116,4 +118,19 @@ impl BucketReads {
         }
         self.index(&cx.common.config, cx.tail, cx.io.now.monotonic)
     }
+}
+
+/// Makes a job whose reads of the bucket count for `requester`, also those of catalogs.
+fn charged_job<T>(
+    bucket: Bucket,
+    requester: Requester,
+    work: impl Future<Output = T> + 'static,
+) -> Job<T> {
+    let mut work = Box::pin(work);
+    Job::new(poll_fn(move |context| {
+        let bytes_before = bucket.wanted_bytes();
+        let result = work.as_mut().poll(context);
+        requester.charge(bucket.wanted_bytes() - bytes_before);
+        result
+    }))
 }

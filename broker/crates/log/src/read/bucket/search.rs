@@ -12,11 +12,11 @@ use corelog_history::{Index, Job, Times, entries};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::shelf::FAILURE_LIFETIME;
-use super::{BucketReads, ReadFailure, RecentFailure};
+use super::{BucketReads, ReadFailure, RecentFailure, charged_job};
 use crate::read::ReadContext;
 use crate::read::timestamps::TimestampFilter;
 use crate::state::clock::{corrected_time, first_lsn_at};
-use crate::step::{Located, Lookup};
+use crate::step::{Located, Lookup, Requester};
 
 /// Searches of a lane at once.
 const SEARCHES_MAX: usize = 64;
@@ -58,9 +58,15 @@ impl Goal {
 /// The offset that was found. A search by append time also has the LSN and the time of its batch.
 type Answer = Option<(Offset, Option<(Lsn, i64)>)>;
 
+#[derive(Debug)]
+struct RunningSearch {
+    requester: Requester,
+    job: Job<Result<Answer, BucketError>>,
+}
+
 #[derive(Debug, Default)]
 pub struct Searches {
-    running: BTreeMap<Question, Job<Result<Answer, BucketError>>>,
+    running: BTreeMap<Question, RunningSearch>,
     /// Each answer with the end of its lifetime. `None`: the search has failed.
     answers: BTreeMap<Question, (Option<Answer>, Monotonic)>,
 }
@@ -124,9 +130,11 @@ impl BucketReads {
                 let Some(index) = self.index_for_read(cx) else {
                     return Lookup::Failed;
                 };
-                let mut job = Job::new(question.search(index));
+                let requester = cx.common.requester.clone();
+                let mut job =
+                    charged_job(index.bucket().clone(), requester.clone(), question.search(index));
                 let Some(result) = job.poll() else {
-                    self.searches.running.insert(question, job);
+                    self.searches.running.insert(question, RunningSearch { requester, job });
                     return Lookup::Busy;
                 };
                 let now = cx.io.now.monotonic;
@@ -153,8 +161,12 @@ impl Searches {
         self.answers.retain(|_, (_, until)| now < *until);
 
         let count_before = self.running.len();
-        self.running.retain(|question, job| {
-            let answer = match job.poll() {
+        self.running.retain(|question, search| {
+            // Another client with the same question is told to ask again, and so begins its own search.
+            if search.requester.has_left() {
+                return false;
+            }
+            let answer = match search.job.poll() {
                 None => return true,
                 Some(Ok(answer)) => (Some(answer), now + ANSWER_LIFETIME),
                 Some(Err(error)) => {

@@ -1,7 +1,8 @@
 //! Reads below the local start. A *load* brings some extents of a partition from the bucket, and leaves them on the shelf
 //! as a *chunk*. The reader is told `Loading` meanwhile, and asks again after [`LogEvent::Loaded`].
 //!
-//! So a load outlives the fetch that has begun it, and even fetches that never wait make progress. While a reader goes on
+//! So a load outlives the fetch that has begun it, but not its client, and even fetches that never wait make progress.
+//! While a reader goes on
 //! from chunk to chunk, each load is twice as large as the one before, and runs ahead of the reader.
 //!
 //! A chunk stays until it is read, or until its memory is needed. Only a reader without any batches may claim the memory
@@ -24,9 +25,9 @@ use corelog_protocol::entry::ENTRY_HEADER_BYTES;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
 
-use super::{BucketReads, ReadFailure, RecentFailure};
+use super::{BucketReads, ReadFailure, RecentFailure, charged_job};
 use crate::read::{ColdFetch, ReadContext};
-use crate::step::{ColdSource, LoadId, LogEvent, Read};
+use crate::step::{ColdSource, LoadId, LogEvent, Read, Requester};
 
 /// Size of a reader's first load, and of its largest one.
 const LOAD_BYTES_MIN: usize = 256 << 10;
@@ -69,6 +70,7 @@ pub struct Shelf {
 #[derive(Debug)]
 struct RunningLoad {
     id: LoadId,
+    requester: Requester,
     need: Need,
     /// Brings no chunk if it is optional and has given up.
     job: Job<Result<Option<Chunk>, BucketError>>,
@@ -297,14 +299,15 @@ impl BucketReads {
         }
         load.next_chunk = shelf.next_start(partition, from);
 
-        let mut job = Job::new(load.run(index));
+        let requester = cx.common.requester.clone();
+        let mut job = charged_job(index.bucket().clone(), requester.clone(), load.run(index));
         if let Some(result) = job.poll() {
             shelf.on_load_ended(key, now, result, &mut self.recent);
             return None;
         }
         shelf.issued += 1;
         let id = LoadId { source: ColdSource::Bucket, number: shelf.issued };
-        shelf.loads.insert(key, RunningLoad { id, need, job });
+        shelf.loads.insert(key, RunningLoad { id, requester, need, job });
         Some(id)
     }
 
@@ -340,6 +343,10 @@ impl Shelf {
             matches!(chunk.progress, Progress::Unread | Progress::Begun)
                 || now < chunk.used_at + FINISHED_LIFETIME
         });
+
+        // Another client may wait for such a load too. The event lets it begin its own.
+        let abandoned = self.loads.extract_if(.., |_, load| load.requester.has_left());
+        events.extend(abandoned.map(|(_, load)| LogEvent::Loaded(load.id)));
 
         let loads = self.loads.iter_mut();
         let ended: Vec<_> =

@@ -6,13 +6,14 @@
 
 use corelog_api::{FetchDialect, FetchRound};
 use corelog_base::io::jobs::JobId;
-use corelog_log::{ColdFetch, ColdPartition, ColdSource, LoadId, Log, Read};
+use corelog_log::{ColdFetch, ColdPartition, ColdSource, LoadId, Read, Requester};
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use super::{FetchHandler, FetchJob, PassEnd, READ_BYTES_MIN};
 use crate::lanes::Lanes;
-use crate::lanes::lane::ReadOwner;
+use crate::lanes::lane::{Lane, ReadOwner};
 use crate::step::work::cost;
+use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
 /// Attempts after which a fetch reads the disk by itself. Loads fail it so often only if memory is very short.
@@ -81,11 +82,13 @@ impl FetchJob {
     pub(super) fn read(
         &mut self,
         cx: &mut Cx<'_>,
-        log: &mut Log,
+        connections: &mut Connections,
+        lane: &mut Lane,
         partition: (PartitionId, u32),
         offset: Offset,
         bytes_max: u32,
     ) -> Option<Read> {
+        let log = lane.log_mut();
         let Some(source) = log.cold_source(partition, offset) else {
             return Some(log.read(&mut cx.io(), partition, offset, bytes_max, &mut self.pieces));
         };
@@ -104,7 +107,11 @@ impl FetchJob {
             && self.dialect.round() == FetchRound::First
             && (log.take_miss(id, offset) || self.cold.attempts >= ATTEMPTS_MAX);
         if needs_own_read {
-            return Some(log.read(&mut cx.io(), partition, offset, bytes_max, &mut self.pieces));
+            let requester = connections.metering().admit_read(cx, self.caller).ok()?;
+            let read = |lane: &mut Lane| {
+                lane.log_mut().read(&mut cx.io(), partition, offset, bytes_max, &mut self.pieces)
+            };
+            return Some(lane.read_for(requester, read));
         }
         loaded
     }
@@ -152,9 +159,16 @@ impl FetchHandler<'_> {
         }
 
         let job = self.fetches.jobs.get_mut(id)?;
-        let loads = start_loads(cx, self.lanes, job, &cold_lanes);
+        let admitted = self.connections.metering().admit_read(cx, job.caller);
+        let loads = start_loads(cx, self.lanes, job, &cold_lanes, admitted.as_ref().ok());
         if job.has_answer(cx, &cold_lanes) {
             return Some(PassEnd::Answer);
+        }
+
+        // A client that has read too much gets a long poll, whose last pass starts the loads if the debt is paid by then.
+        if let Err(paid_at) = admitted {
+            job.deadline = job.deadline.min(paid_at);
+            return Some(if job.is_due(cx) { PassEnd::Answer } else { PassEnd::Wait });
         }
 
         // A load may have ended at once, or between two slices of the pass.
@@ -209,11 +223,14 @@ impl FetchHandler<'_> {
 }
 
 /// Tells each log how far the fetch has come. Returns the loads that bring its next batches.
+///
+/// Without a `requester` no load begins, because the client has read more than its quota.
 fn start_loads(
     cx: &mut Cx<'_>,
     lanes: &mut Lanes,
     job: &FetchJob,
     cold_lanes: &[ColdLane],
+    requester: Option<&Requester>,
 ) -> Vec<AwaitedLoad> {
     let round = job.dialect.round();
     let reply_bytes = job.fetch.bytes_max as usize;
@@ -221,10 +238,11 @@ fn start_loads(
     lanes.on_cold_fetch(cx, partitions.map(|cold| cold.found_bytes as usize).sum());
 
     // A load needs memory for its blocks too, hence the half.
-    let account_room = if job.reserve_bytes.is_some() { 0 } else { cx.room_for(&job.loan) / 2 };
+    let may_load = job.reserve_bytes.is_none() && requester.is_some();
+    let account_room = if may_load { cx.room_for(&job.loan) / 2 } else { 0 };
     let mut room = if round == FetchRound::First { account_room } else { 0 };
 
-    // A fetch that does not wait for its load pays nothing for it, and must not flush the shelves with it.
+    // A fetch that does not wait for its load lends no memory for it, and must not flush the shelves with it.
     if job.has_answer(cx, cold_lanes) {
         room = room.min(lanes.read_ahead_room(cx).max(READ_BYTES_MIN));
     }
@@ -247,9 +265,11 @@ fn start_loads(
             bytes_max: share_of(reply_bytes),
             room: share_of(room),
             ahead_room: share_of(ahead_room),
-            is_sequential: round == FetchRound::Ahead,
+            is_sequential: round == FetchRound::Ahead && requester.is_some(),
         };
-        let started = lanes[lane].log_mut().load(&mut cx.io(), source, &fetch);
+        let started = lanes[lane].read_for(requester.cloned().unwrap_or_default(), |lane| {
+            lane.log_mut().load(&mut cx.io(), source, &fetch)
+        });
         loads.extend(started.into_iter().map(|load| AwaitedLoad { lane, load }));
     }
     loads

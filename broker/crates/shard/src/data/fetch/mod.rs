@@ -315,7 +315,9 @@ impl FetchHandler<'_> {
         let target = &mut self.lanes[lane];
         let first_piece = job.pieces.len();
         let partition = (wanted.partition, log_index);
-        let Some(read) = job.read(cx, target.log_mut(), partition, wanted.offset, bytes_max) else {
+        let Some(read) =
+            job.read(cx, self.connections, target, partition, wanted.offset, bytes_max)
+        else {
             self.add_result(id, wanted.partition, Ok(bounds), 0, None);
             return Some(ReadStep::Done);
         };
@@ -630,26 +632,24 @@ impl FetchHandler<'_> {
         self.connections.reply(cx, job.caller, Ok(reply));
     }
 
-    /// The client's connection is closed: ends the fetches of these callers without a reply.
-    pub fn abandon(&mut self, cx: &mut Cx<'_>, callers: Callers) {
-        for id in self.fetches.by_caller.jobs_of(callers) {
-            self.abandon_fetch(cx, id);
-        }
+    /// Ends the fetches of these callers, whose client has left. Returns the callers, which have no reply yet.
+    pub fn abandon(&mut self, cx: &mut Cx<'_>, callers: Callers) -> Vec<Caller> {
+        let ids = self.fetches.by_caller.jobs_of(callers);
+        ids.into_iter().filter_map(|id| self.abandon_fetch(cx, id)).collect()
     }
 
     /// Releases everything that the fetch holds.
-    fn abandon_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) {
-        let Some(job) = self.fetches.jobs.get_mut(id) else { return };
+    fn abandon_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<Caller> {
+        let job = self.fetches.jobs.get_mut(id)?;
         job.cold.leave_loads(self.lanes, id);
         match job.waiting {
             FetchWait::Records => self.fetches.unpark(id),
             FetchWait::Disk(lane, Some(read)) => self.lanes[lane].cancel_read(read),
             FetchWait::Disk(_, None) | FetchWait::No => {}
         }
-        let Some(job) = self.fetches.remove(cx, id) else { return };
-        for piece in job.pieces {
-            cx.memory.release(piece.slot);
-        }
+        let job = self.fetches.remove(cx, id)?;
+        job.pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
+        Some(job.caller)
     }
 }
 

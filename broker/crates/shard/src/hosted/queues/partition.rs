@@ -138,8 +138,8 @@ impl ActiveQueue {
         cx: &mut Cx<'_>,
         context: &Context<'_>,
         lane: &mut Lane,
+        connections: &mut Connections,
     ) -> Option<Reader> {
-        let partition = context.partition;
         let wanted = self.queue.next_read(context, self.charges.may_read(cx));
         if wanted.is_none() && self.bucket_read.is_none() {
             return None;
@@ -152,6 +152,18 @@ impl ActiveQueue {
             return Some(reader);
         }
 
+        // A client in debt must not pause the reader, which the other queues share. A later run tries again.
+        let requester = connections.metering().admit_read(cx, self.waiters.reader()).ok()?;
+        lane.read_for(requester, |lane| self.order_read(cx, lane, context.partition, wanted))
+    }
+
+    fn order_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: &mut Lane,
+        partition: PartitionId,
+        wanted: Option<WantedRead>,
+    ) -> Option<Reader> {
         let mut wanted = wanted.map(|read| WantedRead {
             bytes: read.bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX),
             ..read
@@ -174,6 +186,7 @@ impl ActiveQueue {
         {
             return Some(started);
         }
+        let mut reader = Reader::Idle;
         reader.start(cx, lane, ReadOwner::Queues(partition), partition, from, bytes);
         Some(reader)
     }
@@ -400,6 +413,10 @@ impl PartitionQueuesHandler<'_> {
 
     /// Does the work that is possible now.
     pub fn run(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, lane: &mut Lane) {
+        for active in self.state.queues.values_mut() {
+            active.waiters.follow_reader(cx, connections);
+        }
+
         // A journal that cannot be appended must not grow. A completed read is dropped then, and repeated later.
         let is_writable = self.appender.refusal(self.context.journal).is_none();
         let found = self.state.reader.take();
@@ -436,7 +453,7 @@ impl PartitionQueuesHandler<'_> {
             && self.state.opening.is_none()
             && self.state.reader.is_free(cx.now.monotonic)
         {
-            self.start_read(cx, lane);
+            self.start_read(cx, lane, connections);
         }
     }
 
@@ -569,14 +586,14 @@ impl PartitionQueuesHandler<'_> {
     }
 
     /// Starts the read of the next queue that needs one. Queues take turns in the order of their names.
-    fn start_read(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
+    fn start_read(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, connections: &mut Connections) {
         let PartitionQueues { queues, reader, reading, .. } = &mut *self.state;
 
         // Round robin: first the queues whose names sort after the latest reader's, then the rest.
         for is_after_latest in [true, false] {
             for (name, active) in queues.iter_mut() {
                 if (*name > *reading) == is_after_latest
-                    && let Some(started) = active.start_read(cx, &self.context, lane)
+                    && let Some(started) = active.start_read(cx, &self.context, lane, connections)
                 {
                     *reader = started;
                     *reading = Arc::clone(name);

@@ -9,11 +9,14 @@ use corelog_base::account::Charge;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_coordinator::group::ConnectionId;
 use corelog_coordinator::queue::{Availability, Context, Fetcher, Grant, Interest, Queue, Refused};
+use corelog_log::Requester;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::QueueFetchReply;
 
+use crate::Cx;
 use crate::hosted::held_replies::Recipient;
+use crate::wire::Connections;
 
 const WATCH_MS_MAX: u32 = 60_000;
 /// A fetch is answered without records if the log takes longer. Clients suspect a broker after 500 ms.
@@ -62,6 +65,8 @@ pub struct Waiters {
     /// The queue counts as without workers from this time on.
     idle_at: Monotonic,
     observed_until: Monotonic,
+    /// The client that pays for the queue's reads: its latest worker, or without workers the latest one to describe it.
+    reader: Option<(Caller, Requester)>,
 }
 
 /// A fetch whose acknowledgments are applied.
@@ -124,6 +129,26 @@ impl Waiters {
                 fetch.records_max = 0;
             }
         }
+    }
+
+    /// Finds the client that pays for the reads from now on. The scan for a description ends when that client has left.
+    pub fn follow_reader(&mut self, cx: &Cx<'_>, connections: &mut Connections) {
+        let has_workers = self.interest(cx.now.monotonic).has_workers;
+        let description = self.descriptions.back().filter(|_| !has_workers);
+        let fetch = self.fetches.back();
+        if let Some(caller) = fetch.map(|it| it.caller).or(description.map(|it| it.caller)) {
+            self.reader = Some((caller, connections.metering().watch_reader(cx, caller)));
+        } else if self.reader.take_if(|(_, requester)| requester.has_left()).is_some()
+            && !has_workers
+        {
+            self.observed_until = cx.now.monotonic;
+        }
+    }
+
+    /// `Caller::Broker` if the queue reads for no client, as for the expiry of its jobs.
+    pub fn reader(&self) -> Caller {
+        let present = self.reader.as_ref().filter(|(_, requester)| !requester.has_left());
+        present.map_or(Caller::Broker, |(caller, _)| *caller)
     }
 
     pub fn add_description(&mut self, description: Description) {

@@ -34,16 +34,24 @@ pub(super) enum Rate {
     ProducerIds,
     /// The estimates of `step/work.rs`, in ns.
     Work,
+    /// Bytes from the disk or the bucket. They have the limit of `BytesOut`: see `readers`.
+    BytesRead,
 }
 
 impl Rate {
-    pub const ALL: [Self; 5] =
-        [Self::BytesIn, Self::BytesOut, Self::Requests, Self::ProducerIds, Self::Work];
+    pub const ALL: [Self; 6] = [
+        Self::BytesIn,
+        Self::BytesOut,
+        Self::Requests,
+        Self::ProducerIds,
+        Self::Work,
+        Self::BytesRead,
+    ];
 
     pub fn kind(self) -> QuotaKind {
         match self {
             Self::BytesIn => QuotaKind::BytesIn,
-            Self::BytesOut => QuotaKind::BytesOut,
+            Self::BytesOut | Self::BytesRead => QuotaKind::BytesOut,
             Self::Requests => QuotaKind::Requests,
             Self::ProducerIds => QuotaKind::ProducerIds,
             Self::Work => QuotaKind::CpuPercent,

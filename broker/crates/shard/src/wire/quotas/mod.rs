@@ -13,13 +13,14 @@
 //! | with a batch of level `none` | pauses its connection for any time, since the client would not send it again |
 //!
 //! `bucket` has the arithmetic, `allowances` the reports, `payers` the quotas that hold for a session,
-//! and `demand` the quotas that each request needs.
+//! `demand` the quotas that each request needs, and `readers` the reads of the disk and the bucket.
 
 mod allowances;
 mod bucket;
 mod demand;
 mod paid_pairs;
 mod payers;
+mod readers;
 
 use std::collections::BTreeSet;
 
@@ -36,6 +37,8 @@ use self::allowances::{Allowances, Rate};
 use self::demand::Demand;
 use self::paid_pairs::PaidPairs;
 use self::payers::Payers;
+pub(crate) use self::readers::ReaderId;
+use self::readers::Readers;
 use super::session::table::Sessions;
 use super::session::{Phase, Role, Session, Wait};
 use crate::Cx;
@@ -62,6 +65,7 @@ const ADMIN_PORT_CLIENT_ID: &str = "corelog-admin";
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
     allowances: Allowances,
+    readers: Readers,
     paused: BTreeSet<Pause>,
     /// The next report, or the end of the first pause. May be too early.
     wake_at: Option<Monotonic>,
@@ -447,7 +451,7 @@ fn advised_wait_ms(now: Monotonic, paid_at: Monotonic) -> u32 {
 fn refusal_of(rate: Rate) -> Refusal {
     let message = match rate {
         Rate::BytesIn => "the client exceeds its quota bytes-in on this broker",
-        Rate::BytesOut => "the client exceeds its quota bytes-out on this broker",
+        Rate::BytesOut | Rate::BytesRead => "the client exceeds its quota bytes-out on this broker",
         Rate::Requests => "the client exceeds its quota requests on this broker",
         Rate::Work => "the client exceeds its quota cpu-percent on this broker",
         Rate::ProducerIds => {

@@ -28,6 +28,8 @@ pub(crate) struct Sessions {
     dirty: Vec<Conn>,
     /// Connections with a tick count to advance.
     watched: Vec<Conn>,
+    /// Connections that were closed in this step with open requests, and may stay for their last sends.
+    leaving: Vec<Conn>,
     /// Reused for each message, so that encoding allocates nothing.
     encoder: Encoder,
 }
@@ -282,8 +284,20 @@ impl Sessions {
         cx.counters.sends += u64::from(bytes > 0);
         cx.effects.push(Effect::Close { conn, after_sends });
         if after_sends {
+            let has_requests = session.open_requests.total() > 0;
+            self.leaving.extend(has_requests.then_some(conn));
             self.watch(conn);
         }
+    }
+
+    /// Takes a closing connection whose reads have to be canceled.
+    #[inline]
+    pub fn take_leaving(&mut self) -> Option<Conn> {
+        self.leaving.pop()
+    }
+
+    pub fn contains(&self, conn: Conn) -> bool {
+        self.get(conn).is_some()
     }
 
     pub(in crate::wire) fn close_where(

@@ -220,8 +220,10 @@ fn live_partition_is_served_while_the_bucket_is_slow_and_the_next_fetch_gets_fif
 
     let mut wanted: Vec<_> = cold.iter().map(|partition| (*partition, 0)).collect();
     wanted.push((live, 2 * SEGMENT_FILLERS as u64));
+    // Both fetches share a connection, since loads end with their client.
+    let client = scene.cluster.world(1).client(0);
     let served = |scene: &mut Scene| {
-        let reply = scene.cluster.call(1, &fetch_of(&wanted, 500, 1), Nanos(0));
+        let reply = scene.cluster.world(1).call(client, 2, &fetch_of(&wanted, 500, 1));
         records(&reply).iter().filter(|(_, records)| !records.is_empty()).count()
     };
 

@@ -2,6 +2,7 @@
 
 mod engine;
 mod kafka;
+mod reads;
 
 use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::time::{Nanos, Wall};

@@ -1,0 +1,153 @@
+//! [`Readers`]: the clients for which this shard reads the disk or the bucket.
+//!
+//! A request may read far more than it returns: a lookup by time returns no record, and a fetch may leave before its
+//! load ends. So the quota `bytes-out` also limits the bytes that are read. They have a token bucket of their own, or a
+//! consumer would pay twice for each cold record. In debt, a client starts no read, but still gets what is in memory.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use corelog_api::Caller;
+use corelog_base::io::connection::Conn;
+use corelog_base::io::jobs::JobId;
+use corelog_base::io::time::Monotonic;
+use corelog_log::Requester;
+use corelog_protocol::access::QuotaEntity;
+use corelog_protocol::ids::ShardId;
+
+use super::Metering;
+use super::allowances::Rate;
+use crate::Cx;
+
+/// A client's connection, on any shard of this broker.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct ReaderId {
+    pub shard: ShardId,
+    pub conn: Conn,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Readers {
+    /// A connection is here from its first read until it leaves. Its reads in the logs watch this reference.
+    present: BTreeMap<ReaderId, Rc<()>>,
+    /// Connections that are about to close, and may read no more.
+    leaving: BTreeSet<ReaderId>,
+    /// Who pays for the connections of other shards, as their latest requests have said.
+    remote_payers: BTreeMap<ReaderId, QuotaEntity>,
+    /// The bytes that the logs have read since the last step, for each allowance with running reads.
+    uncharged_bytes: BTreeMap<JobId, Rc<Cell<u64>>>,
+}
+
+impl Readers {
+    /// Nothing keeps the reference of a connection that is leaving.
+    fn presence(&mut self, reader: ReaderId) -> Rc<()> {
+        if self.leaving.contains(&reader) {
+            return Rc::default();
+        }
+        Rc::clone(self.present.entry(reader).or_default())
+    }
+}
+
+impl ReaderId {
+    fn of(cx: &Cx<'_>, caller: Caller) -> Option<Self> {
+        match caller {
+            Caller::Shard { shard, token } => Some(Self { shard, conn: token.conn }),
+            _ => caller.conn().map(|conn| Self { shard: cx.config.shard, conn }),
+        }
+    }
+}
+
+impl Metering<'_> {
+    /// Returns the requester under which a caller may read the disk or the bucket now.
+    ///
+    /// # Errors
+    /// The client has read more than its quota. The error is the time at which that debt is paid.
+    pub fn admit_read(&mut self, cx: &mut Cx<'_>, caller: Caller) -> Result<Requester, Monotonic> {
+        let Some(reader) = ReaderId::of(cx, caller) else { return Ok(Requester::default()) };
+        let payer = match caller.conn() {
+            Some(conn) => self.read_payer(conn),
+            None => self.quotas.readers.remote_payers.get(&reader).cloned(),
+        };
+
+        let mut read_bytes = None;
+        if let Some(entity) = payer {
+            self.charge_reads(cx);
+            let allowances = &mut self.quotas.allowances;
+            let id = allowances.open(cx, &entity);
+            let paid_at = allowances.get(id).paid_at(Rate::BytesRead);
+            if paid_at > cx.now.monotonic {
+                cx.counters.quota_pauses += 1;
+                return Err(paid_at);
+            }
+            let uncharged = self.quotas.readers.uncharged_bytes.entry(id).or_insert_with(|| {
+                allowances.acquire(cx, &entity);
+                Rc::default()
+            });
+            read_bytes = Some(Rc::clone(uncharged));
+        }
+        Ok(Requester::new(&self.quotas.readers.presence(reader), read_bytes))
+    }
+
+    /// Returns a requester that pays nothing, and only tells when the client of this open request has left.
+    pub fn watch_reader(&mut self, cx: &Cx<'_>, caller: Caller) -> Requester {
+        let presence = ReaderId::of(cx, caller).map(|reader| self.quotas.readers.presence(reader));
+        presence.map(|presence| Requester::new(&presence, None)).unwrap_or_default()
+    }
+
+    /// Moves the bytes that the logs have read into the allowances.
+    #[inline]
+    pub fn charge_reads(&mut self, cx: &Cx<'_>) {
+        if self.quotas.readers.uncharged_bytes.is_empty() {
+            return;
+        }
+        let allowances = &mut self.quotas.allowances;
+        self.quotas.readers.uncharged_bytes.retain(|&id, bytes| {
+            allowances.charge(cx, id, Rate::BytesRead, bytes.take());
+            let is_reading = Rc::strong_count(bytes) > 1;
+            if !is_reading {
+                allowances.release(id);
+            }
+            is_reading
+        });
+        self.quotas.plan_wake();
+    }
+
+    /// The entity whose quota limits the reads of a connection of this shard.
+    pub fn read_payer(&self, conn: Conn) -> Option<QuotaEntity> {
+        let meter = self.sessions.get(conn)?.meter.as_ref()?;
+        meter.payers.balance(&self.quotas.allowances).entity(Rate::BytesRead).cloned()
+    }
+
+    /// Another shard has forwarded a read of this connection.
+    pub fn set_remote_payer(&mut self, reader: ReaderId, payer: Option<QuotaEntity>) {
+        match payer {
+            Some(entity) => self.quotas.readers.remote_payers.insert(reader, entity),
+            None => self.quotas.readers.remote_payers.remove(&reader),
+        };
+    }
+
+    /// Ends the loads and searches of a connection that is about to close.
+    pub fn on_reader_leaving(&mut self, reader: ReaderId) {
+        self.quotas.readers.present.remove(&reader);
+        self.quotas.readers.leaving.insert(reader);
+    }
+
+    /// Ends the loads and searches of a closed connection, and forgets it.
+    pub fn on_reader_closed(&mut self, reader: ReaderId) {
+        let Readers { present, leaving, remote_payers, .. } = &mut self.quotas.readers;
+        present.remove(&reader);
+        leaving.remove(&reader);
+        remote_payers.remove(&reader);
+    }
+}
+
+impl super::Quotas {
+    /// Whether the connection of this caller is about to close.
+    #[inline]
+    pub fn is_leaving(&self, cx: &Cx<'_>, caller: Caller) -> bool {
+        let leaving = &self.readers.leaving;
+        !leaving.is_empty()
+            && ReaderId::of(cx, caller).is_some_and(|reader| leaving.contains(&reader))
+    }
+}
