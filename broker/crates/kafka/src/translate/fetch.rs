@@ -26,7 +26,7 @@ use crate::message::{
     FetchResponseLeaderIdAndEpoch, FetchResponseNodeEndpoint, FetchResponsePartition,
     FetchResponseTopic,
 };
-use crate::{Broker, KafkaError, ids};
+use crate::{Broker, ClientFamily, KafkaError, ids};
 
 /// The first version that names topics by their ids.
 const TOPIC_IDS_FROM: i16 = 13;
@@ -211,12 +211,14 @@ async fn read_plan(
     read_behind_empty_batches(broker, request, &partitions, &mut found).await;
     fill_response(broker, request, &partitions, &mut found, held_bytes).await;
 
-    // Consumers know no error for an overload, and some make no progress with empty batches. Both would ask again at once.
-    let is_overloaded =
-        found.values().any(|found| found.result.error == Some(ErrorCode::Overloaded));
+    // Consumers know no error for an overload or a hidden failure, and some make no progress with empty batches.
+    // All of them would ask again at once.
+    let has_silent_error = found.values().any(|Found { result, .. }| {
+        result.error == Some(ErrorCode::Overloaded) || hides_failed_read(broker, request, result)
+    });
     let has_empty_batches = found.values().any(|found| found.end_of_empty_batches().is_some());
     let has_records = found.values().any(|found| found.has_records);
-    if (is_overloaded || has_empty_batches) && !has_records {
+    if (has_silent_error || has_empty_batches) && !has_records {
         broker.sleep(Nanos::from_millis(RETRY_AFTER_MS.into())).await;
     }
     if plan.topics.len() >= TOPICS_PER_TURN {
@@ -270,7 +272,11 @@ impl<'a> ResponseBuilder<'a> {
         };
         let Some(partition) = wanted.partition else { return answer };
 
-        if let Some(found) = found.remove(&partition.id) {
+        if let Some(mut found) = found.remove(&partition.id) {
+            if hides_failed_read(broker, request, &found.result) {
+                found.result.error = None;
+            }
+
             // kafka-go hands a storage error to its application, which then usually stops.
             let retries_storage_error =
                 broker.version() >= STORAGE_ERROR_FROM && !may_be_kafka_go(broker, request);
@@ -514,6 +520,19 @@ pub(super) async fn read(
 /// kafka-go sends no name, but always version 10 without a session. The answers for it suit the other clients that do so.
 fn may_be_kafka_go(broker: &Broker, request: &FetchRequest) -> bool {
     broker.version() == 10 && request.session_epoch == -1
+}
+
+/// Whether a partition whose read has failed is answered without records, and without an error.
+///
+/// After an error in one partition, kafkajs drops the whole response and backs off. So a bucket that is down would delay
+/// the live records of all other partitions (I29). kafkajs sends no name, and always version 11 without a session.
+fn hides_failed_read(broker: &Broker, request: &FetchRequest, result: &FetchedPartition) -> bool {
+    // A replica that serves no reads at all reports no bounds. Its clients must look for another leader.
+    result.error == Some(ErrorCode::StorageUnavailable)
+        && result.committed_end > Offset(0)
+        && broker.client_family() == ClientFamily::Unnamed
+        && broker.version() == 11
+        && request.session_epoch == -1
 }
 
 /// Sets error and bounds. Java's consumer fails on any code that is not named here.

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use corelog_base::io::bucket::BucketOrder;
 use corelog_base::io::time::Nanos;
 use corelog_kafka::KafkaError;
+use corelog_kafka::message::FetchRequest;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     Fetch, FetchReply, OffsetSearch, OffsetsQuery, TopicCreateReply, TopicSettings,
@@ -454,6 +455,32 @@ fn kafka_go_gets_an_error_that_it_retries_while_the_bucket_is_down() {
     {
         assert_eq!(contents(&world.kafka_call(client, version, &request)), [(index, Err(error))]);
     }
+}
+
+#[test]
+fn kafkajs_gets_live_records_without_an_error_while_the_bucket_is_down() {
+    let (mut scene, cold) = evicted();
+    let live = scene.create(&topic_create("live", 3))[1];
+    scene.produce(live, "live");
+    let cold_index = index_of(&scene, cold);
+    let topic = scene.cluster.shard(1).view().topic("live").unwrap();
+    let live_index = (0..3).find(|index| topic.partition(*index) == Some(live)).unwrap() as i32;
+    let mut request = kafka_fetch("t", cold_index, 0);
+    (request.min_bytes, request.max_wait_ms) = (1, 500);
+
+    // The failure alone is answered after a pause, since the client asks again at once.
+    scene.set_bucket_down(true);
+    let client = scene.cluster.world(1).connect_kafka(0);
+    scene.cluster.world(1).kafka_ask(client, 11, 1, &request);
+    assert!(scene.cluster.world(1).kafka_take::<FetchRequest>(client, 11).is_none());
+    scene.pass(Nanos::from_millis(100));
+    let world = scene.cluster.world(1);
+    let (_, response) = world.kafka_take::<FetchRequest>(client, 11).unwrap();
+    assert_eq!(contents(&response), [(cold_index, Ok(0))]);
+
+    request.topics.extend(kafka_fetch("live", live_index, 0).topics);
+    let response = world.kafka_call(client, 11, &request);
+    assert_eq!(contents(&response), [(cold_index, Ok(0)), (live_index, Ok(1))]);
 }
 
 #[test]
