@@ -95,7 +95,7 @@ pub use corelog_protocol::message::BROKERS_MAX;
 
 /// The highest cluster version that this program supports. It grows with each release that writes a new format on disk
 /// or between brokers. Such a format is used only once the metadata has reached its version.
-pub const CLUSTER_VERSION: u16 = 4;
+pub const CLUSTER_VERSION: u16 = 5;
 /// The cluster version that allows the formats of release 0.5.0.
 pub const CLUSTER_VERSION_0_5: u16 = 4;
 /// The lowest cluster version that this program serves: that of release 0.4.0.
