@@ -36,8 +36,8 @@ use crate::{Cx, LaneIndex};
 /// Work of one request in its turn. The last batch may exceed it.
 const TURN_WORK: u64 = SLICE_WORK / 4;
 
-/// A request of this age begins no further search if it has had to wait for its quota. So the client gets the other answers
-/// before it times out, and repeats only the rest.
+/// After this time, a throttled request starts no more searches. The client then gets the finished results before it
+/// times out, and retries only the rest.
 const QUOTA_WAIT_MAX: Nanos = Nanos::from_secs(5);
 /// A paused request looks again at this interval, and so notices a raised quota.
 const QUOTA_PAUSE_MAX: Nanos = Nanos::from_millis(500);
@@ -61,6 +61,8 @@ struct Searching {
     search: Search,
     /// The search has called the log. It then runs to its end, or its client would pay for the same bytes again.
     is_begun: bool,
+    /// The last call has left a result for the next call to collect.
+    awaits_result: bool,
 }
 
 #[derive(Debug)]
@@ -289,7 +291,11 @@ impl OffsetsHandler<'_> {
                 job.answers.push(refused_offsets(query.partition, ErrorCode::QuotaExceeded));
                 continue;
             }
-            let requester = match self.connections.metering().admit_read(cx, job.caller) {
+            let admitted = match searching.awaits_result {
+                true => Ok(self.connections.metering().continue_read(cx, job.caller)),
+                false => self.connections.metering().admit_read(cx, job.caller),
+            };
+            let requester = match admitted {
                 Ok(requester) => requester,
                 Err(paid_at) => {
                     job.has_paused = true;
@@ -298,7 +304,9 @@ impl OffsetsHandler<'_> {
                 }
             };
             searching.is_begun = true;
-            match lane.read_for(requester, |lane| searching.call_log(cx, lane, codec)) {
+            let progress = lane.read_for(requester, |lane| searching.call_log(cx, lane, codec));
+            searching.awaits_result = matches!(progress, Progress::Loading(_) | Progress::Busy);
+            match progress {
                 Progress::Continues => continue,
                 Progress::Costly(batch) => {
                     searching.offload(cx, &job.loan, id, batch);
@@ -382,7 +390,7 @@ impl Searching {
             }
             Some(OffsetSearch::HighestTimestamp) => by_timestamp(i64::MIN, true),
         };
-        Ok(Self { answer, search, is_begun: false })
+        Ok(Self { answer, search, is_begun: false, awaits_result: false })
     }
 
     /// `None` while the search goes on.

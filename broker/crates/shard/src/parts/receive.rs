@@ -15,6 +15,7 @@ use crate::{Cx, LaneIndex};
 
 impl Parts {
     pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
+        let reader = ReaderId { shard: cx.config.shard, conn };
         match self.intake.on_closed(cx, &mut self.connections, &mut self.links, conn) {
             Closed::Quietly => {}
             Closed::WithOpenRequests { at_hosts } => {
@@ -23,9 +24,12 @@ impl Parts {
                     self.cancel_hosted(cx, Callers::OfConnection(conn));
                 }
             }
-            Closed::LinkLost((broker, shard)) => return self.on_peer_down(cx, broker, shard),
+            Closed::LinkLost((broker, shard)) => {
+                self.connections.metering().on_reader_closed(reader);
+                return self.on_peer_down(cx, broker, shard);
+            }
         }
-        self.connections.metering().on_reader_closed(ReaderId { shard: cx.config.shard, conn });
+        self.connections.metering().on_reader_closed(reader);
         self.watches().forget(cx, conn);
         self.forwards.on_connection_closed(cx, conn);
         self.on_client_gone(cx, ConnectionId { shard: cx.config.shard, conn });

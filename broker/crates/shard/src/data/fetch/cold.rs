@@ -107,7 +107,7 @@ impl FetchJob {
             && self.dialect.round() == FetchRound::First
             && (log.take_miss(id, offset) || self.cold.attempts >= ATTEMPTS_MAX);
         if needs_own_read {
-            let requester = connections.metering().admit_read(cx, self.caller).ok()?;
+            let requester = connections.metering().continue_read(cx, self.caller);
             let read = |lane: &mut Lane| {
                 lane.log_mut().read(&mut cx.io(), partition, offset, bytes_max, &mut self.pieces)
             };
@@ -242,7 +242,7 @@ fn start_loads(
     let account_room = if may_load { cx.room_for(&job.loan) / 2 } else { 0 };
     let mut room = if round == FetchRound::First { account_room } else { 0 };
 
-    // A fetch that does not wait for its load lends no memory for it, and must not flush the shelves with it.
+    // A fetch that is answered now does not pay for the load's memory, so the load must not evict other data from the cache.
     if job.has_answer(cx, cold_lanes) {
         room = room.min(lanes.read_ahead_room(cx).max(READ_BYTES_MIN));
     }

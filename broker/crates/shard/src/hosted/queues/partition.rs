@@ -153,7 +153,10 @@ impl ActiveQueue {
         }
 
         // A client in debt must not pause the reader, which the other queues share. A later run tries again.
-        let requester = connections.metering().admit_read(cx, self.waiters.reader()).ok()?;
+        let is_cold = wanted.as_ref().is_some_and(|read| {
+            lane.log().cold_source((context.partition, 0), read.from).is_some()
+        });
+        let requester = self.waiters.admit_read(cx, connections, is_cold)?;
         lane.read_for(requester, |lane| self.order_read(cx, lane, context.partition, wanted))
     }
 

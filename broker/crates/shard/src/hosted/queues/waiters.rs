@@ -134,9 +134,11 @@ impl Waiters {
     /// Finds the client that pays for the reads from now on. The scan for a description ends when that client has left.
     pub fn follow_reader(&mut self, cx: &Cx<'_>, connections: &mut Connections) {
         let has_workers = self.interest(cx.now.monotonic).has_workers;
+        let fetch = self.fetches.back().map(|fetch| fetch.caller);
+        let watch = self.arrivals.last_key_value().and_then(|(_, key)| self.watches.get(key));
         let description = self.descriptions.back().filter(|_| !has_workers);
-        let fetch = self.fetches.back();
-        if let Some(caller) = fetch.map(|it| it.caller).or(description.map(|it| it.caller)) {
+        let worker = fetch.or(watch.map(|watch| watch.caller));
+        if let Some(caller) = worker.or(description.map(|description| description.caller)) {
             self.reader = Some((caller, connections.metering().watch_reader(cx, caller)));
         } else if self.reader.take_if(|(_, requester)| requester.has_left()).is_some()
             && !has_workers
@@ -145,10 +147,24 @@ impl Waiters {
         }
     }
 
-    /// `Caller::Broker` if the queue reads for no client, as for the expiry of its jobs.
-    pub fn reader(&self) -> Caller {
+    /// Returns the requester of the queue's next read, or `None` while all clients that wait for it are in debt.
+    /// `is_cold`: the read needs the disk or the bucket.
+    pub fn admit_read(
+        &self,
+        cx: &mut Cx<'_>,
+        connections: &mut Connections,
+        is_cold: bool,
+    ) -> Option<Requester> {
+        // Without a client, the queue reads for the broker itself, for example to expire jobs.
         let present = self.reader.as_ref().filter(|(_, requester)| !requester.has_left());
-        present.map_or(Caller::Broker, |(caller, _)| *caller)
+        let reader = present.map_or(Caller::Broker, |(caller, _)| *caller);
+        if !is_cold {
+            return Some(connections.metering().continue_read(cx, reader));
+        }
+
+        // One worker's debt must not stall the others.
+        let mut callers = [reader].into_iter().chain(self.fetches.iter().map(|fetch| fetch.caller));
+        callers.find_map(|caller| connections.metering().admit_read(cx, caller).ok())
     }
 
     pub fn add_description(&mut self, description: Description) {

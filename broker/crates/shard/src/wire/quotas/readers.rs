@@ -1,8 +1,8 @@
 //! [`Readers`]: the clients for which this shard reads the disk or the bucket.
 //!
 //! A request may read far more than it returns: a lookup by time returns no record, and a fetch may leave before its
-//! load ends. So the quota `bytes-out` also limits the bytes that are read. They have a token bucket of their own, or a
-//! consumer would pay twice for each cold record. In debt, a client starts no read, but still gets what is in memory.
+//! load ends. So the quota `bytes-out` also limits the bytes that are read. They have their own token bucket, because
+//! otherwise a consumer would pay twice for each cold record. In debt, a client starts no read, but still gets what is in memory.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ pub(super) struct Readers {
 }
 
 impl Readers {
-    /// Nothing keeps the reference of a connection that is leaving.
+    /// For a closing connection the `Rc` is not stored, so its reads see at once that the client has left.
     fn presence(&mut self, reader: ReaderId) -> Rc<()> {
         if self.leaving.contains(&reader) {
             return Rc::default();
@@ -64,14 +64,7 @@ impl Metering<'_> {
     /// # Errors
     /// The client has read more than its quota. The error is the time at which that debt is paid.
     pub fn admit_read(&mut self, cx: &mut Cx<'_>, caller: Caller) -> Result<Requester, Monotonic> {
-        let Some(reader) = ReaderId::of(cx, caller) else { return Ok(Requester::default()) };
-        let payer = match caller.conn() {
-            Some(conn) => self.read_payer(conn),
-            None => self.quotas.readers.remote_payers.get(&reader).cloned(),
-        };
-
-        let mut read_bytes = None;
-        if let Some(entity) = payer {
+        if let Some(entity) = self.payer_of(cx, caller) {
             self.charge_reads(cx);
             let allowances = &mut self.quotas.allowances;
             let id = allowances.open(cx, &entity);
@@ -80,13 +73,33 @@ impl Metering<'_> {
                 cx.counters.quota_pauses += 1;
                 return Err(paid_at);
             }
+        }
+        Ok(self.continue_read(cx, caller))
+    }
+
+    /// Returns the requester for the step that completes an admitted read, such as collecting the result of its load.
+    ///
+    /// The load itself may have put the client into debt. If this step waited for that, the result would expire, and
+    /// the client would pay for the same load again and again.
+    pub fn continue_read(&mut self, cx: &mut Cx<'_>, caller: Caller) -> Requester {
+        let Some(reader) = ReaderId::of(cx, caller) else { return Requester::default() };
+        let read_bytes = self.payer_of(cx, caller).map(|entity| {
+            let allowances = &mut self.quotas.allowances;
+            let id = allowances.open(cx, &entity);
             let uncharged = self.quotas.readers.uncharged_bytes.entry(id).or_insert_with(|| {
                 allowances.acquire(cx, &entity);
                 Rc::default()
             });
-            read_bytes = Some(Rc::clone(uncharged));
+            Rc::clone(uncharged)
+        });
+        Requester::new(&self.quotas.readers.presence(reader), read_bytes)
+    }
+
+    fn payer_of(&self, cx: &Cx<'_>, caller: Caller) -> Option<QuotaEntity> {
+        match caller.conn() {
+            Some(conn) => self.read_payer(conn),
+            None => self.quotas.readers.remote_payers.get(&ReaderId::of(cx, caller)?).cloned(),
         }
-        Ok(Requester::new(&self.quotas.readers.presence(reader), read_bytes))
     }
 
     /// Returns a requester that pays nothing, and only tells when the client of this open request has left.

@@ -176,6 +176,20 @@ fn lookups_count_against_the_quota_by_the_bytes_that_they_read() {
 }
 
 #[test]
+fn lookup_ends_although_its_debt_outlasts_the_result_of_its_load() {
+    let mut backlog = Backlog::new(Source::Bucket);
+    backlog.world.change_access(&[set(QuotaKind::BytesOut, 2_000)]);
+    let client = log_in(&mut backlog.world, 0).unwrap();
+    let mut lookup = backlog.lookups();
+    lookup.partitions = vec![lookup.partitions[1]];
+    backlog.world.ask(client, 2, &lookup);
+    backlog.world.pass(Nanos::from_secs(400));
+
+    let reply = OffsetsReply::decode(&backlog.world.take_one(client).control).unwrap();
+    assert_eq!(reply.partitions[0].offset_at, Some(Offset(37)));
+}
+
+#[test]
 fn lookups_of_a_kafka_client_count_against_the_quota() {
     for (source, shard) in CASES {
         let mut backlog = Backlog::new(source);
