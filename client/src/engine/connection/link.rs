@@ -15,6 +15,10 @@ use crate::engine::connection::watches::Watches;
 use crate::engine::step::time::Monotonic;
 use crate::engine::{LinkId, Session};
 
+/// Progress on a link extends a request by at most so many timeouts. Otherwise the traffic of a busy link would hide a
+/// request that the broker never answers.
+const EXTENSIONS_MAX: u64 = 20;
+
 /// Bit in the correlation id of batches of level `none`, which are not acknowledged. The broker may still answer with
 /// an error.
 pub(crate) const UNANSWERED: u64 = 1 << 63;
@@ -49,7 +53,7 @@ pub(crate) struct Link {
     /// Time of the last frame from the broker, or part of one; initially the start of the connection.
     last_contact: Monotonic,
     /// Time of the last sign that the link is slow and not stuck. It restarts the timeouts of all requests, because on
-    /// a thin link they wait behind the bytes that are moving.
+    /// a slow link they wait behind the bytes that are moving.
     progress_at: Monotonic,
     /// Cluster id from the broker's hello.
     pub cluster: Option<ClusterId>,
@@ -178,7 +182,9 @@ impl Link {
     pub(crate) fn next_deadline(&self, request_nanos_max: u64) -> Option<Monotonic> {
         match self.state {
             LinkState::Open => {
-                Some(self.requests.first_deadline()?.max(self.progress_at.after(request_nanos_max)))
+                let deadline = self.requests.first_deadline()?;
+                let latest = deadline.after(request_nanos_max.saturating_mul(EXTENSIONS_MAX));
+                Some(self.progress_at.after(request_nanos_max).clamp(deadline, latest))
             }
             _ => Some(self.handshake_deadline),
         }
