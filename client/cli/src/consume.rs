@@ -134,7 +134,7 @@ impl NewPartitions {
     }
 }
 
-/// Like [`Consumer::poll`], but the timeout restarts while an answer is arriving, as on a thin link.
+/// Like [`Consumer::poll`], but the timeout restarts while an answer is arriving, as on a slow link.
 pub fn poll_while_receiving(
     client: &Client,
     consumer: &mut Consumer,

@@ -287,8 +287,10 @@ fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
             round.add(Condition::AuditDropped, id, summary, advice);
         }
         Fault::LogLinesDropped { lines } => {
-            let summary =
-                format!("{} drops log lines: {lines} are lost since its start", round.broker(id));
+            let summary = format!(
+                "{} is dropping log lines: {lines} lost since it started",
+                round.broker(id)
+            );
             let advice = "check the program that reads its stderr, such as journald or the \
                 container's logging driver, and the disk behind it";
             round.add(Condition::LogLinesDropped, id, summary, advice);

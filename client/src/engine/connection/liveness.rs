@@ -32,7 +32,7 @@ impl Liveness {
         (self.period_end, self.periods, self.slow_periods) = (None, 0, 0);
     }
 
-    /// The broker has refused a second link. Further ones come less often, since their handshakes share the thin link.
+    /// The broker has refused a second link. Further ones come less often, since their handshakes share the slow link.
     pub(crate) fn on_only_slow(&mut self) {
         self.slow_periods = self.periods.saturating_add(self.periods.min(SLOW_PERIODS_MAX));
     }

@@ -19,7 +19,7 @@ use crate::{Error, ErrorCode, Refusal};
 
 /// Maximum time for one attempt. Brokers hold a request for up to 3 s. The next attempt goes to the leader known by then.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
-/// An attempt gets this much more time for each byte of its batches, which suffices at 80 kbit/s. Otherwise a thin link
+/// An attempt gets this much more time for each byte of its batches, which suffices at 80 kbit/s. Otherwise a slow link
 /// would carry copy after copy of a large write, and none in time.
 const ATTEMPT_NANOS_PER_BYTE: u64 = 100_000;
 /// Pauses between the attempts.

@@ -495,7 +495,7 @@ impl Connections {
 
     /// Returns the connections with progress since the last call, and lets those with unsent bytes try again.
     ///
-    /// The kernel announces room in a socket only when much of it is free, which takes a thin link too long.
+    /// The kernel announces room in a socket only when much of it is free, which takes a slow link too long.
     pub fn take_progress(&mut self) -> Vec<Conn> {
         let mut progressed = Vec::new();
         let mut sending = Vec::new();

@@ -201,7 +201,7 @@ fn write_lines(
         let lines = counts.dropped_lines.load(Ordering::Relaxed) - reported_lines;
         if lines > 0 && queued_bytes <= bytes_max / 2 {
             reported_lines += lines;
-            tracing::error!(lines, "dropped log lines: stderr was blocked, or has failed");
+            tracing::error!(lines, "dropped log lines: stderr was blocked or a write failed");
         }
     }
 }

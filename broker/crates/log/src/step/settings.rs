@@ -62,7 +62,6 @@ impl Default for LogSettings {
 
 impl LogSettings {
     /// The defaults without the scrub and without added lanes, so that a test sees only the work that it causes.
-    /// A test that gives the scrub a rate gets that rate.
     #[doc(hidden)]
     pub fn for_tests() -> Self {
         Self {

@@ -24,7 +24,7 @@ const ONLY_SLOW: Refusal =
     Refusal::new(ErrorCode::Overloaded, "the connection to be replaced is slow, not dead: keep it");
 
 /// A frame counts as arriving for this long after its latest bytes, plus the time that it has taken so far.
-/// A thin link has long pauses, for retransmissions and between TLS records, and a new connection would start over.
+/// A slow link has long pauses, for retransmissions and between TLS records, and a new connection would start over.
 const ARRIVING: Nanos = Nanos::from_millis(500);
 /// The most that is added, so that a dead connection is replaced well within a client's delivery timeout.
 const SLOW_PAUSE_MAX: Nanos = Nanos::from_secs(10);

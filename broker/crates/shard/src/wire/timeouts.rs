@@ -2,10 +2,10 @@
 //!
 //! Until its login, a connection has one deadline, which counts from the start of its TLS handshake. Afterwards a
 //! timeout runs only while the shard waits for the peer: for the rest of a frame, or for room in the socket. Any
-//! progress in either direction restarts it, so a client on a thin link is never closed for being slow.
+//! progress in either direction restarts it, so a slow link alone never closes a connection.
 //!
 //! That would let slow clients keep what others need. So while an account is short of memory or connections, its
-//! connections must complete a frame or a send within the timeout.
+//! connections must complete a frame or a send within the timeout, or transfer `FRAME_BYTES_PER_TICK_MIN` per tick.
 
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;

@@ -197,7 +197,7 @@ impl World {
         self.run();
     }
 
-    /// The client reads up to `bytes_max` of the stalled sends, as over a thin link. Returns the number of bytes.
+    /// The client reads up to `bytes_max` of the stalled sends, as over a slow link. Returns the number of bytes.
     pub fn read_stalled(&mut self, client: Client, bytes_max: usize) -> usize {
         let mut count = 0;
         loop {

@@ -31,8 +31,8 @@ use crate::net::dial_queue::Dial;
 /// Interval at which the gate ends late jobs, looks for changes of the keyring, and reports its rejections to the counters.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Timeout of the jobs for which no slow client is to blame. Another attempt may well be faster.
-const OWN_JOB_TIME_MAX: Duration = Duration::from_secs(5);
+/// Timeout for dialing a broker and for verifying a login. It is short because neither waits for a slow client.
+const DIAL_AND_VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The epoll data of the inbox's eventfd. No job gets this number.
 const WAKE: u64 = u64::MAX;
@@ -195,7 +195,7 @@ impl Jobs {
         let is_late = |job: &Job| match job.work {
             Work::Accept { .. } => now >= job.begun_at + self.config.time_max,
             Work::Dial { .. } | Work::Verify { .. } => {
-                now >= job.begun_at + self.config.time_max.min(OWN_JOB_TIME_MAX)
+                now >= job.begun_at + self.config.time_max.min(DIAL_AND_VERIFY_TIMEOUT)
             }
         };
         let late = self.jobs.iter().filter(|(_, job)| is_late(job));

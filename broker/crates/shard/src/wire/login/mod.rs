@@ -45,7 +45,7 @@ use super::session::table::Sessions;
 use crate::Cx;
 use crate::step::effect::Effect;
 
-/// Rate of logins on each shard for an address that has failed often. The delay must fit into the 5 s that a login may take.
+/// Rate of logins on each shard for an address that has failed often. The delay must fit into the login deadline (`LOGIN_TICKS_MAX`).
 const SLOWDOWN: Slowdown =
     Slowdown { interval: Nanos::from_millis(100), delay_max: Nanos::from_secs(3) };
 

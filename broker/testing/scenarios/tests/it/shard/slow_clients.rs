@@ -39,12 +39,12 @@ fn world(is_secured: bool) -> World {
     })
 }
 
-/// Takes 40 s on the thin link, which is longer than any timeout.
+/// Takes 40 s on the slow link, which is longer than any timeout.
 fn large_batch() -> Vec<u8> {
     batch(&"z".repeat(40 * BYTES_PER_SECOND), 1)
 }
 
-/// Sends a request and receives its reply, both over the thin link.
+/// Sends a request and receives its reply, both over the slow link.
 fn call_slowly(world: &mut World, client: Client, request: &[u8]) {
     world.link(client).is_stalled = true;
     for part in request.chunks(BYTES_PER_SECOND) {
@@ -58,7 +58,7 @@ fn call_slowly(world: &mut World, client: Client, request: &[u8]) {
 }
 
 #[test]
-fn large_batch_passes_a_thin_link_in_both_directions_and_protocols() {
+fn large_batch_passes_a_slow_link_in_both_directions_and_protocols() {
     let mut world = world(false);
     let (native, partitions) = world.orders(1);
     call_slowly(&mut world, native, &produce(partitions[0], DURABLE, 1, &large_batch()));
@@ -206,7 +206,7 @@ impl FarClient {
 }
 
 #[test]
-fn native_client_writes_and_reads_large_records_over_a_thin_link_without_repeating_a_byte() {
+fn native_client_writes_and_reads_large_records_over_a_slow_link_without_repeating_a_byte() {
     const RECORDS: usize = 3;
     let mut world = world(false);
     world.orders(1);
