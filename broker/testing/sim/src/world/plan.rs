@@ -28,6 +28,7 @@ use crate::disk::loss::Loss;
 
 const MILLIS: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MILLIS;
+const LOGIN_DEADLINE: u64 = limits::LOGIN_TICKS_MAX as u64 * limits::TICK_MS * MILLIS;
 
 /// How a power cut treats bytes, names and sizes that no flush has covered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -615,8 +616,9 @@ impl Plan {
             _ => 1 + random.below(6),
         };
         let mut faults = Faults { random, brokers: 1, theme, corrupted_broker: 0 };
-        // In some long runs, hostile connections reach those deadlines before the first fault closes them.
+        // In some long runs, hostile connections reach the login deadline before the first fault closes them.
         let has_late_faults = end > length && seed.is_multiple_of(4);
+        let end = if has_late_faults { end.max(LOGIN_DEADLINE + 2 * length) } else { end };
         let first_fault = if has_late_faults { end - length / 2 } else { length / 10 };
         let faults = faults.draw_some(count, first_fault, end - first_fault);
         Self {
