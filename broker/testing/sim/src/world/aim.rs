@@ -1,11 +1,21 @@
-//! Power cuts right after a message between brokers: the promise in that message must survive them.
+//! Power cuts at the worst moment: right after a message between brokers, whose promise must survive them, or when a
+//! forged entry would continue the log.
 
+use corelog_base::io::disk::OpId;
+use corelog_base::limits::BLOCK_BYTES;
 use corelog_controller::raft::{PeerBody, PeerMessage, VoteKind};
+use corelog_log::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use corelog_protocol::entry::EntryHeader;
 use corelog_replica::{LaneMessage, LaneReport};
 
 use super::World;
 use super::machine::DueCut;
-use super::plan::{Aimed, Moment, Victim};
+use super::plan::{Aimed, CutStyle, FaultKind, Moment, Victim};
+use crate::check::forgeries::is_forged;
+use crate::disk::Content;
+
+/// How long (ns) a broker stays down after a power cut that was aimed at a forgery.
+const FORGERY_DOWN: u64 = 50_000_000;
 
 pub fn moment_of_report(report: &LaneReport) -> Option<Moment> {
     matches!(report, LaneReport::FenceAnswered(_)).then_some(Moment::Answered)
@@ -50,4 +60,31 @@ impl World {
             self.plan_power_cut(broker, DueCut::once(after, style, down));
         }
     }
+
+    /// Cuts the power if this fsync ends the log just before the LSN of a forged entry in the same file. A real forger
+    /// gets there by producing up to that LSN and waiting for a restart.
+    pub(super) fn aim_at_forgery(&mut self, broker: usize, shard: u16, op: OpId) {
+        let disk = &self.machines[broker].disk;
+        let is_hit = disk.covered_by(shard, op).any(|(inode, _, content)| match content {
+            Content::Bytes(commit) => is_continued_by_forgery(commit, disk.files().live(inode)),
+            _ => false,
+        });
+
+        // The checkers of a plan without power cuts may count on that.
+        let is_cut = |(_, fault): &(u64, FaultKind)| matches!(fault, FaultKind::PowerCut { .. });
+        if is_hit && !self.ending.has_begun() && self.plan.faults.iter().any(is_cut) {
+            self.counts.one("power cuts before a forged entry");
+            self.plan_power_cut(broker, DueCut::once(0, CutStyle::Bare, FORGERY_DOWN));
+        }
+    }
+}
+
+/// Whether a later block of `file` seems to begin a commit with the entry that follows `commit`.
+fn is_continued_by_forgery(commit: &[u8], file: &[u8]) -> bool {
+    let Some(header) = CommitHeader::decode(commit) else { return false };
+    let later = file.get(header.position as usize + commit.len()..).unwrap_or_default();
+    later
+        .chunks_exact(BLOCK_BYTES)
+        .filter_map(|block| EntryHeader::decode(&block[COMMIT_HEADER_BYTES..]).ok())
+        .any(|entry| is_forged(&entry) && entry.lsn == header.end_lsn())
 }

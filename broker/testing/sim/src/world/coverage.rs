@@ -282,8 +282,12 @@ pub const GROWING_CLUSTER: &[&str] = &[
 ];
 
 /// Counters for runs with the forger.
-pub const FORGER: &[&str] =
-    &["records with forged contents", "segment files copied into records", "segments_recycled"];
+pub const FORGER: &[&str] = &[
+    "records with forged contents",
+    "segment files copied into records",
+    "segments_recycled",
+    "power cuts before a forged entry",
+];
 
 /// Counters for runs with a bucket.
 pub const BUCKET: &[&str] = &[

@@ -240,6 +240,9 @@ impl World {
         if self.count_down_to_power_cut(broker) {
             return;
         }
+        if self.plan.has_forger {
+            self.aim_at_forgery(broker, shard as u16, op);
+        }
         match fault {
             None => self.note_flushed(broker, shard as u16, op),
             Some(Fault::Refuse(_)) => {}
