@@ -21,8 +21,8 @@ pub const TRANSFER_BYTES_MAX: usize = 128 << 10;
 /// Connections in the lingering close at the same time. They count towards no other limit.
 const LINGERING_MAX: usize = 256;
 
-/// While the incomplete TLS records of a shard take more memory, only a complete record counts as progress.
-/// Their bytes belong to no account, so the shard cannot tell who causes the shortage.
+/// Memory limit for the incomplete TLS records of one shard. Above it, only a complete record counts as progress.
+/// The limit applies to all connections together, because these bytes are not charged to any account.
 const INCOMPLETE_RECORD_BYTES_MAX: usize = 2 << 20;
 
 /// Where the next bytes of a connection go.

@@ -98,7 +98,7 @@ pub struct SegmentCursor {
     large: Option<Large>,
 }
 
-/// What the cursor looks for at its position.
+/// The kind of header that the cursor expects at its position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Expects {
     /// The next commit. The position is a block boundary.

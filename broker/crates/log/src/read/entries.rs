@@ -19,12 +19,12 @@ pub struct EntrySelection {
     scope: Scope,
 }
 
-/// What a read of the lane is for.
+/// The purpose of a read by LSN.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
     /// The reader wants the entries.
     Entries,
-    /// The scrub only wants their checksums verified. Its reads are counted apart from all others.
+    /// The scrub verifies the checksums of the entries. Scrub reads have their own counter.
     Scrub,
     /// Only the checkpoint in front of the first entry is wanted: the snapshot of the lane.
     Snapshot,

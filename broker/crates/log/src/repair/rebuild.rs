@@ -81,7 +81,7 @@ pub struct Rebuild {
     digest: Crc,
 }
 
-/// What is known about the position at which the next entry is expected in the old bytes.
+/// Whether the read position in the damaged bytes is known to be an entry boundary.
 ///
 /// With an intact commit header, the sizes of the entries lead to each next one. Without it the damage may have hidden
 /// the end of a commit, with its padding. A computed position is then a guess until an entry from another replica is
@@ -90,7 +90,8 @@ pub struct Rebuild {
 enum Boundary {
     /// The previous entry ended here.
     Certain,
-    /// It is certain if this entry, which has come from another replica, is found in front of it.
+    /// Another replica has supplied the previous entry. The position is a boundary if the damaged bytes have the same
+    /// header where that entry should begin.
     Behind(EntryHeader),
     Unknown,
 }

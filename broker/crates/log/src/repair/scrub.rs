@@ -137,7 +137,7 @@ impl Scrub {
         let next = sealed
             .map(|sealed| if position < sealed.end_lsn { position } else { sealed.first_lsn });
 
-        // Without such a segment, retention has caught up with the pass.
+        // The pass is over if retention has deleted all the segments that it had left to read.
         if next.is_none() {
             self.end_pass(common, now);
         }

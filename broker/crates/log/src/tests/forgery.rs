@@ -20,7 +20,7 @@ const HUGE_EPOCH: u64 = (1 << 62) - 1;
 const BODY_START: usize = COMMIT_HEADER_BYTES + ENTRY_HEADER_BYTES;
 const FORGED_TAG: u32 = 666;
 
-/// A batch of partition `Q` that nobody has appended.
+/// Encodes a forged batch for partition `Q`, to be hidden in a record's value.
 fn forged(lsn: u64, epoch: u64, offset: u64) -> Vec<u8> {
     let body = body(FORGED_TAG, 64);
     let header = EntryHeader {

@@ -1,4 +1,4 @@
-//! The two timeouts of a connection. Both are counted in ticks, and only while the connection is watched.
+//! The login deadline and the stall timeout of a connection. Both are counted in timer ticks.
 //!
 //! Until its login, a connection has one deadline, which counts from the start of its TLS handshake. Afterwards a
 //! timeout runs only while the shard waits for the peer: for the rest of a frame, or for room in the socket. Any

@@ -40,9 +40,9 @@ pub struct Segment {
 #[derive(Clone, Copy, Debug)]
 pub struct ValidSegment {
     pub header: SegmentHeader,
-    /// Its entries from this LSN on were truncated.
+    /// The log was truncated at this LSN, so the segment's entries from here on are void.
     pub void_from: Lsn,
-    /// Its entries below this LSN were durable.
+    /// The later segments prove that all entries below this LSN were fsynced.
     pub durable_end: Lsn,
 }
 

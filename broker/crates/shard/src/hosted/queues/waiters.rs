@@ -155,14 +155,14 @@ impl Waiters {
         connections: &mut Connections,
         is_cold: bool,
     ) -> Option<Requester> {
-        // Without a client, the queue reads for the broker itself, for example to expire jobs.
+        // If no client is connected, the read is internal, for example to expire jobs, and no quota applies.
         let present = self.reader.as_ref().filter(|(_, requester)| !requester.has_left());
         let reader = present.map_or(Caller::Broker, |(caller, _)| *caller);
         if !is_cold {
             return Some(connections.metering().continue_read(cx, reader));
         }
 
-        // One worker's debt must not stall the others.
+        // A worker that is over its quota must not stall the others, so any waiting worker may pay for the read.
         let mut callers = [reader].into_iter().chain(self.fetches.iter().map(|fetch| fetch.caller));
         callers.find_map(|caller| connections.metering().admit_read(cx, caller).ok())
     }

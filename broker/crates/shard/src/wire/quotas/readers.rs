@@ -1,4 +1,4 @@
-//! [`Readers`]: the clients for which this shard reads the disk or the bucket.
+//! Charges reads of the disk and the bucket to the client that causes them, and cancels them when it disconnects.
 //!
 //! A request may read far more than it returns: a lookup by time returns no record, and a fetch may leave before its
 //! load ends. So the quota `bytes-out` also limits the bytes that are read. They have their own token bucket, because
@@ -33,14 +33,15 @@ pub(super) struct Readers {
     present: BTreeMap<ReaderId, Rc<()>>,
     /// Connections that are about to close, and may read no more.
     leaving: BTreeSet<ReaderId>,
-    /// Who pays for the connections of other shards, as their latest requests have said.
+    /// The quota entity of each connection on another shard, from its latest forwarded request.
     remote_payers: BTreeMap<ReaderId, QuotaEntity>,
     /// The bytes that the logs have read since the last step, for each allowance with running reads.
     uncharged_bytes: BTreeMap<JobId, Rc<Cell<u64>>>,
 }
 
 impl Readers {
-    /// For a closing connection the `Rc` is not stored, so its reads see at once that the client has left.
+    /// Returns the token whose drop cancels the connection's reads. A closing connection gets one that is not stored,
+    /// so its reads are canceled at once.
     fn presence(&mut self, reader: ReaderId) -> Rc<()> {
         if self.leaving.contains(&reader) {
             return Rc::default();

@@ -316,7 +316,7 @@ fn empty_queue(settings: QueueSettings) -> Scene {
     let (client, partitions) = world.orders(1);
     let (partition, settings) = (partitions[0], Some(settings));
     let queue = QueueConfigure { partition, queue: "q".into(), settings, ..Default::default() };
-    // With order by key, the first attempt only makes the controller mark the topic.
+    // A queue with order by key needs a change of the topic's metadata first, so the request is sent twice.
     world.call(client, 1, &queue);
     world.pass(Nanos::from_secs(1));
     assert_eq!(world.call(client, 1, &queue).kind, FrameKind::QueueDescribeReply);
