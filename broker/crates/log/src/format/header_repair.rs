@@ -27,6 +27,12 @@ pub fn entry_header(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<EntryHeader>
         .filter(|header| header.lane == lane && header.lsn == lsn)
 }
 
+/// Decodes an entry header, or else corrects it as [`entry_header`] does. An intact header is returned even if it has
+/// another lane or LSN.
+pub fn decode_or_correct(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<EntryHeader> {
+    EntryHeader::decode(bytes).ok().or_else(|| entry_header(bytes, lane, lsn))
+}
+
 /// True if at most one bit differs from the fields that all entry headers of this lane share: magic number, version,
 /// lane, three zero bytes and batch format. Other bytes are never taken for such a header, with or without a correction.
 pub fn resembles_entry_header(bytes: &[u8], lane: LaneId) -> bool {

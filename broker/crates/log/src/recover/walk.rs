@@ -270,8 +270,7 @@ impl Walker {
 
     /// Reads the header of the entry with this LSN. A single wrong bit is corrected.
     fn entry(&self, bytes: &[u8], lsn: Lsn) -> Option<EntryHeader> {
-        let intact = EntryHeader::decode(bytes).ok();
-        let header = intact.or_else(|| header_repair::entry_header(bytes, self.lane, lsn));
+        let header = header_repair::decode_or_correct(bytes, self.lane, lsn);
         header.filter(|header| header.lane == self.lane && header.lsn == lsn && is_possible(header))
     }
 

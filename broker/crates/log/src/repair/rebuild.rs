@@ -228,9 +228,7 @@ impl Rebuild {
 
     /// Reads an entry header in the old bytes. A single wrong bit is corrected.
     fn header_at(&self, old: &[u8], at: usize, lsn: Lsn) -> Option<EntryHeader> {
-        let bytes = old.get(at..)?;
-        let intact = EntryHeader::decode(bytes).ok();
-        intact.or_else(|| header_repair::entry_header(bytes, self.range.lane, lsn))
+        header_repair::decode_or_correct(old.get(at..)?, self.range.lane, lsn)
     }
 
     /// Whether the commit is known to go on at `at`, where one of its entries has ended. Without its header, a block
