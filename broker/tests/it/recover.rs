@@ -96,8 +96,14 @@ fn recovery_keeps_the_files_of_replicas_that_had_just_left() {
     let mut cluster = LocalCluster::start(root.path(), 3, &small_config(root.path())).unwrap();
     let client = builder(&cluster.addresses(), Durability::QuorumDurable).connect().unwrap();
     eventually(PATIENCE, || client.admin().create_topic("orders", 6));
+
+    // A replica outside the quorum may lag when it leaves. Without broker 3, the survivor is in every quorum.
+    cluster.kill(2);
     send_numbered(&client.producer(), "orders", &mut 0, 60);
-    client.admin().carry_out_plan(|status| plan_replicas(status, 1), PATIENCE, |_| {}).unwrap();
+    cluster.restart(2).unwrap();
+    eventually(PATIENCE, || {
+        client.admin().carry_out_plan(|status| plan_replicas(status, 1), PATIENCE, |_| {})
+    });
     (0..3).for_each(|at| cluster.kill(at));
 
     let survivor = root.path().join("1");
