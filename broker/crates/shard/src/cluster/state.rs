@@ -557,11 +557,14 @@ impl Controller {
         };
         let mut others: Vec<BrokerId> =
             state.brokers().map(|broker| broker.id).filter(could_lead).collect();
-        let is_avoided = |id: &BrokerId| state.is_draining(*id) || unfit.contains(id);
-        // A draining or unfit broker is a candidate only if no other one can take the leadership,
-        // and this one has to give it up.
-        if !is_urgent || !others.iter().all(is_avoided) {
-            others.retain(|id| !is_avoided(id));
+
+        // A draining or unfit broker is the last resort of a leader that has to give up. An unfit leader takes no restore
+        // points, so it also prefers a draining broker to itself.
+        let is_preferred = |id: &BrokerId| !state.is_draining(*id) && !unfit.contains(id);
+        if others.iter().any(is_preferred) {
+            others.retain(is_preferred);
+        } else if !is_urgent {
+            others.retain(|id| unfit.contains(&self.me) && !unfit.contains(id));
         }
         let attempt = self.ticks / TRANSFER_RETRY_TICKS;
         others.get(attempt as usize % others.len().max(1)).copied().map(member_id)

@@ -5,7 +5,7 @@ use std::panic::catch_unwind;
 use corelog_base::io::time::Nanos;
 use corelog_base::planted::{self, Bug};
 use corelog_controller::admission::AdmissionWait;
-use corelog_protocol::message::{BucketAction, TopicSettings};
+use corelog_protocol::message::{BucketAction, Operate, Operation, TopicSettings};
 use corelog_sim::bucket::unavailable;
 use corelog_sim::cluster::number;
 
@@ -48,6 +48,21 @@ fn clock_that_is_days_ahead_expires_nothing_and_gives_its_leaderships_away() {
     scene.pass(HANDOVER);
     assert_eq!(scene.leader(partition), 1);
     assert_eq!(scene.values(partition), ["the first record", "on the disks"]);
+}
+
+#[test]
+fn draining_broker_takes_restore_points_if_only_its_clock_is_right() {
+    let mut scene = Scene::with_bucket();
+    let controller = scene.cluster.metadata_leader().unwrap();
+    let (ahead, draining) = ((controller + 1) % 3, (controller + 2) % 3);
+    let operation = Operation::Drain { broker: number(draining) };
+    scene.administer(&Operate { operation, check_only: false, timeout_ms: 0 });
+
+    scene.cluster.world(controller).now.wall.0 -= DAY_MS;
+    scene.cluster.world(ahead).now.wall.0 += DAY_MS;
+    scene.pass(HANDOVER);
+    assert_eq!(scene.cluster.metadata_leader(), Some(draining));
+    scene.checkpoint();
 }
 
 #[test]
