@@ -2,6 +2,7 @@
 //! detaches the bucket for a moment.
 
 use corelog::engine::AdminRequest;
+use corelog_controller::bucket::DefectStage;
 use corelog_protocol::message::{BucketAction, BucketOperate};
 
 use crate::bucket::BUCKET_URL;
@@ -16,6 +17,14 @@ pub fn work(cx: &mut Cx, client: usize) {
         .bucket()
         .is_some_and(|record| record.is_in_use() && !(record.is_owner() && record.is_emptied()));
 
+    // Records that expire while their pack is damaged can never be repaired, so the broker reports them until an
+    // operator accepts their loss. The checkers excuse no record that has not expired.
+    let record = cx.latest_metadata().bucket();
+    let defects = record.and_then(|record| record.inspections.condition.defects());
+    let has_expired_loss = defects.is_some_and(|defects| {
+        defects.stage == DefectStage::Lost && defects.finding.contains("have expired since")
+    });
+
     let request = match cx.below(24) {
         _ if !is_attached => BucketOperate {
             local_retention_ms: Some(plan.local_retention_ms),
@@ -24,6 +33,7 @@ pub fn work(cx: &mut Cx, client: usize) {
             takes_over: plan.damage_period.is_some(),
             ..BucketOperate::attach(BUCKET_URL)
         },
+        _ if cx.is_ending() && has_expired_loss => BucketOperate::of(BucketAction::AcceptLoss),
         _ if cx.is_ending() && cx.is_bucket_damaged() => BucketOperate::of(BucketAction::Verify),
         _ if cx.is_ending() => return cx.plan_work(client, PAUSE_MAX),
         0 => BucketOperate::of(BucketAction::Detach),
