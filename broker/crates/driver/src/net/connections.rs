@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
+use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 
@@ -106,7 +107,7 @@ pub enum Flushed {
     Partly,
     /// The socket's send buffer is full. Room in it causes an event.
     Blocked,
-    /// The connection is broken.
+    /// The connection is broken. Its queue was discarded, but the bytes that it has received can still be read.
     Broken,
 }
 
@@ -218,13 +219,30 @@ impl Connection {
             Some(_) => self.flush_encrypted(memory, sent, calls),
             None => self.flush_plain(memory, sent, calls),
         };
-        self.count_buffers(memory);
-        match result {
+        let flushed = match result {
             Ok(()) if self.has_queue() => Flushed::Partly,
             Ok(()) => Flushed::Empty,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Flushed::Blocked,
-            Err(_) => Flushed::Broken,
+            Err(_) => {
+                *sent += self.discard_output(memory);
+                Flushed::Broken
+            }
+        };
+        self.count_buffers(memory);
+        flushed
+    }
+
+    /// Drops all unsent bytes after a failed send. Returns the number of sends that they belong to.
+    fn discard_output(&mut self, memory: &mut DmaMemory) -> u32 {
+        // Whatever the error was, reads must now end after the bytes that have already arrived.
+        _ = socket2::SockRef::from(&self.socket).shutdown(Shutdown::Both);
+        self.input = Input::Ended;
+
+        if let Some(tls) = &mut self.tls {
+            tls.discard_unsent();
         }
+        let queued_bytes = self.queue.iter().map(|outgoing| outgoing.piece.len as usize).sum();
+        std::mem::take(&mut self.encrypted_sends) + advance(&mut self.queue, queued_bytes, memory)
     }
 
     fn flush_plain(

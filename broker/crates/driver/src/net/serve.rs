@@ -171,7 +171,11 @@ impl Inner {
             Flushed::Empty => {}
             Flushed::Partly => self.connections.push_transfer(conn),
             Flushed::Blocked => self.counters.sends_blocked += 1,
-            Flushed::Broken => self.connections.close(conn, Closing::Now),
+            // The client may have closed right after its last writes, and those are still carried out.
+            Flushed::Broken => {
+                self.pending.push_back(Event::PeerClosed { conn });
+                self.connections.resume_reading(conn);
+            }
         }
         for _ in 0..sent {
             self.pending.push_back(Event::Sent { conn });

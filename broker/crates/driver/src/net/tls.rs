@@ -221,6 +221,12 @@ impl Tls {
         Ok(())
     }
 
+    /// Drops the ciphertext that a broken socket will never take.
+    pub fn discard_unsent(&mut self) {
+        while self.session.write_tls(&mut io::sink()).is_ok_and(|count| count > 0) {}
+        self.unsent_bytes = 0;
+    }
+
     /// Tells the peer that the connection ends on purpose, or why it has failed. Gives up if the socket has no room.
     pub fn close(&mut self, socket: &OwnedFd) {
         if !self.has_unsent() {

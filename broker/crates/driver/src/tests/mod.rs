@@ -35,6 +35,7 @@ use crate::process::fatal::FatalReason;
 /// - `tell` sends a message to the next shard, and answers when that has replied.
 /// - `turn` answers after a turn, `wait` after 20 ms, `disk` after a tour of all disk orders.
 /// - `block ADDRESS` blocks the shard until the listener at that address hangs up.
+/// - `count` increments the counter `counted`, and does not answer.
 /// - `bye` answers and closes the connection.
 struct TestMachine {
     config: ShardConfig,
@@ -46,6 +47,7 @@ struct TestMachine {
     dialing: Option<Dialing>,
     tour: Option<Tour>,
     steps: u64,
+    counted: u64,
     /// Ignores `Event::Stop` until a connection sends `leave`.
     stays: bool,
 }
@@ -86,6 +88,7 @@ impl TestMachine {
                 dialing: None,
                 tour: None,
                 steps: 0,
+                counted: 0,
                 stays: false,
             })
         })
@@ -115,6 +118,7 @@ impl TestMachine {
                 // Returns when the test has closed the connection.
                 _ = TcpStream::connect(rest).expect("the test listens").read(&mut [0]);
             }
+            "count" => self.counted += 1,
             "leave" => effects.push(Effect::Stopped),
             "echo" => Self::answer(conn, format!("{line}\n").as_bytes(), memory, effects),
             "who" => {
@@ -355,6 +359,7 @@ impl Machine for TestMachine {
 
     fn each_counter(&self, visit: &mut dyn FnMut(&'static str, u64)) {
         visit("steps", self.steps);
+        visit("counted", self.counted);
     }
 }
 
@@ -539,6 +544,27 @@ fn last_reply_arrives_although_the_broker_left_bytes_unread() {
             assert_eq!(read_line(&mut stream), "bye");
             assert_eq!(read(&mut stream, &mut [0]).expect("a good end"), 0);
         }
+        broker.stop();
+    });
+}
+
+#[test]
+fn bytes_that_have_arrived_are_delivered_although_a_send_fails() {
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        let mut stream = connect(&broker, ShardId::ANY);
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+        let address = listener.local_addr().expect("bound");
+
+        // While the shard is blocked, a further line arrives and the client resets the connection. So the echo fails.
+        stream.write_all(format!("block {address}\necho late\n").as_bytes()).expect("sent");
+        let (block, _) = listener.accept().expect("the shard is blocked");
+        stream.write_all(b"count\n").expect("sent");
+        socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("a socket");
+        drop((stream, block));
+
+        assert_eq!(ask(&mut connect(&broker, ShardId::ANY), "wait"), "woken");
+        assert_eq!(broker.counters().total("counted"), 1);
         broker.stop();
     });
 }
