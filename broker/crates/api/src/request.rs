@@ -182,10 +182,29 @@ impl Request {
     pub fn may_read_storage(&self) -> bool {
         match self {
             Self::Fetch(..) | Self::Offsets(_) => true,
-            Self::Queue(request) => {
-                matches!(**request, QueueRequest::Fetch(_) | QueueRequest::Describe(_))
-            }
+            Self::Queue(request) => matches!(
+                **request,
+                QueueRequest::Fetch(_) | QueueRequest::Watch(_) | QueueRequest::Describe(_)
+            ),
             _ => false,
+        }
+    }
+
+    /// Whether the request is still carried out if its client disconnects before it has run. That holds for changes,
+    /// except those that would make the absent client a member of a group or a worker of a queue.
+    pub fn outlives_connection(&self) -> bool {
+        match self {
+            Self::Fetch(..) | Self::Watch(_) | Self::Offsets(_) => false,
+            // Admin requests include the changes of the metadata, and their reads are cheap.
+            Self::Produce(_) | Self::DeleteRecords(_) | Self::Admin(_) => true,
+            Self::Group(request) => {
+                !request.is_read_only() && !matches!(**request, GroupRequest::Heartbeat(_))
+            }
+            Self::KafkaGroup(request) => !request.is_read_only() && !request.is_for_membership(),
+            Self::Queue(request) => {
+                !request.is_read_only() && !matches!(**request, QueueRequest::Fetch(_))
+            }
+            Self::Transaction(request) => !matches!(**request, TransactionRequest::List(_)),
         }
     }
 

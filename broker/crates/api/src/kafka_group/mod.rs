@@ -70,6 +70,21 @@ impl KafkaGroupRequest {
         }
     }
 
+    /// Whether the request joins a group, or keeps its sender in one.
+    pub fn is_for_membership(&self) -> bool {
+        match self {
+            Self::Classic { request, .. } => matches!(
+                request,
+                ClassicRequest::Join(_) | ClassicRequest::Sync(_) | ClassicRequest::Heartbeat(_)
+            ),
+            Self::Consumer { request, .. } => matches!(
+                request,
+                ConsumerRequest::Heartbeat(_) | ConsumerRequest::Share(ShareRequest::Heartbeat(_))
+            ),
+            Self::List { .. } => false,
+        }
+    }
+
     /// Whether a member sends this request while it works. Other requests wait until a quorum has confirmed the coordinator.
     pub fn is_of_member(&self) -> bool {
         match self {

@@ -138,14 +138,13 @@ impl Unconfirmed {
         }
     }
 
-    /// Removes the requests of these callers that wait for a lane, and returns their callers. Changes of the metadata go
-    /// on without their client.
+    /// Removes the requests of these callers, and returns their callers. Changes go on without their client.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) -> Vec<Caller> {
         let mut canceled = Vec::new();
         for queue in [&mut self.checked, &mut self.unchecked, &mut self.newer] {
             queue.retain(|waiting| {
-                let is_canceled = callers.contains(waiting.caller)
-                    && matches!(waiting.tickets, Tickets::Lanes(_));
+                let is_canceled =
+                    callers.contains(waiting.caller) && !waiting.request.outlives_connection();
                 if is_canceled {
                     cx.release(held_bytes(&waiting.request));
                     canceled.push(waiting.caller);

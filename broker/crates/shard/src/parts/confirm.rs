@@ -107,7 +107,7 @@ impl Parts {
         self.merge_parts(cx);
     }
 
-    /// Ends the waiting requests of these callers.
+    /// Ends the waiting requests of these callers, except changes.
     pub(super) fn cancel_unconfirmed(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         for caller in self.unconfirmed.cancel(cx, callers) {
             self.connections.refuse(cx, caller, CANCELED);

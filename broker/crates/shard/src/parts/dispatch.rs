@@ -385,7 +385,7 @@ impl Parts {
         }
     }
 
-    /// A connection is closed: ends its reads. Batches stay in the log, and changes of the metadata go on.
+    /// A connection is closed: ends its reads. Batches stay in the log, and other changes go on too.
     pub(super) fn cancel_requests(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let callers = Callers::OfConnection(conn);
         self.cancel_reads(cx, callers);

@@ -6,9 +6,9 @@ use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{
     CommittedOffset, DeleteRecords, Fetch, FetchPartition, FetchReply, GROUPS_TOPIC, GroupDelete,
-    GroupDescribe, GroupOffsets, GroupReset, Message, Offsets, OffsetsQuery, OffsetsReply,
-    QueueConfigure, QueueDescribe, QueueSettings, TopicDelete, TopicDescribe, TopicList,
-    group_home,
+    GroupDescribe, GroupOffsets, GroupOffsetsReply, GroupReset, Message, Offsets, OffsetsQuery,
+    OffsetsReply, QueueConfigure, QueueDescribe, QueueSettings, TopicDelete, TopicDescribe,
+    TopicList, group_home,
 };
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_shard::event::Event;
@@ -73,6 +73,14 @@ fn end_of(partition: PartitionId) -> Offsets {
 
 fn describe(name: &str) -> TopicDescribe {
     TopicDescribe { name: name.into() }
+}
+
+/// Returns the name of a group whose coordinator is the leader of lane 1.
+fn group_in_lane(cluster: &mut Cluster) -> String {
+    cluster.call(0, &describe(GROUPS_TOPIC), SECONDS);
+    let homes = &cluster.shard(0).view().topic(GROUPS_TOPIC).unwrap().assignments;
+    let mut names = (0..).map(|number| format!("g{number}"));
+    names.find(|name| homes[group_home(name) as usize].lane == LANE).unwrap()
 }
 
 fn delete(name: &str) -> TopicDelete {
@@ -169,10 +177,7 @@ fn end_of_a_partition_includes_records_that_only_the_followers_have_flushed() {
 fn deposed_coordinator_does_not_describe_groups_or_queues() {
     let run = || {
         let (mut cluster, partition) = begun(1);
-        cluster.call(0, &describe(GROUPS_TOPIC), SECONDS);
-        let homes = cluster.shard(0).view().topic(GROUPS_TOPIC).unwrap().assignments.clone();
-        let mut names = (0..).map(|number| format!("g{number}"));
-        let group = names.find(|name| homes[group_home(name) as usize].lane == LANE).unwrap();
+        let group = group_in_lane(&mut cluster);
         let (queue, settings) = (String::from("q"), Some(QueueSettings::default()));
         let create =
             QueueConfigure { partition, queue: queue.clone(), settings, ..Default::default() };
@@ -305,6 +310,32 @@ fn request_that_waits_for_a_confirmation_ends_with_its_connection() {
         assert!(!cluster.shard(0).is_idle());
         cluster.world(0).hang_up(client);
         assert!(cluster.world(0).nodes.iter().all(|node| node.shard.is_idle()), "shard {shard}");
+    }
+}
+
+#[test]
+fn changes_that_wait_for_a_confirmation_are_made_although_their_connection_closes() {
+    // Shard 1 forwards the requests.
+    for shard in 0..2 {
+        let (mut cluster, partition) = begun(2);
+        commit_three_records(&mut cluster, 0, partition);
+        let group = group_in_lane(&mut cluster);
+
+        cluster.isolate(0);
+        let deletion = DeleteRecords { partition, before: Offset(2), timeout_ms: 0 };
+        let client = ask_shard(&mut cluster, 0, shard, &deletion);
+        let offsets = vec![CommittedOffset { partition, ..CommittedOffset::default() }];
+        cluster.world(0).ask(client, 8, &GroupReset { group: group.clone(), offsets });
+        cluster.world(0).hang_up(client);
+        [1, 2].into_iter().for_each(|follower| cluster.heal(0, follower));
+        cluster.pass(SECONDS);
+
+        let bounds = OffsetsReply::decode(&cluster.call(0, &end_of(partition), MOMENT).control);
+        assert_eq!(bounds.unwrap().partitions[0].log_start, Offset(2), "shard {shard}");
+        let reply = cluster.call(0, &GroupOffsets { group, first: PartitionId(0) }, MOMENT);
+        let partitions = GroupOffsetsReply::decode(&reply.control).unwrap().partitions;
+        assert!(partitions.first().is_some_and(|first| first.committed.is_some()), "shard {shard}");
+        assert!(cluster.world(0).nodes.iter().all(|node| node.shard.is_idle_but_for_groups()));
     }
 }
 
