@@ -140,7 +140,9 @@ impl ActiveQueue {
         lane: &mut Lane,
         connections: &mut Connections,
     ) -> Option<Reader> {
-        let wanted = self.queue.next_read(context, self.charges.may_read(cx));
+        // Reads end with their client. Only the move of failed jobs to the dead letters is the broker's own work.
+        let is_needed = self.waiters.has_reader() || self.queue.is_rejecting();
+        let wanted = self.queue.next_read(context, self.charges.may_read(cx)).filter(|_| is_needed);
         if wanted.is_none() && self.bucket_read.is_none() {
             return None;
         }

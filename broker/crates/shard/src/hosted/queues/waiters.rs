@@ -131,20 +131,24 @@ impl Waiters {
         }
     }
 
-    /// Finds the client that pays for the reads from now on. The scan for a description ends when that client has left.
+    /// Finds the client that pays for the reads from now on.
     pub fn follow_reader(&mut self, cx: &Cx<'_>, connections: &mut Connections) {
-        let has_workers = self.interest(cx.now.monotonic).has_workers;
+        self.reader.take_if(|(_, requester)| requester.has_left());
+
+        // A description must not take over the reads of a worker that is busy between two fetches.
+        let has_worker = self.reader.is_some() && self.interest(cx.now.monotonic).has_workers;
+        let description = self.descriptions.back().filter(|_| !has_worker);
         let fetch = self.fetches.back().map(|fetch| fetch.caller);
         let watch = self.arrivals.last_key_value().and_then(|(_, key)| self.watches.get(key));
-        let description = self.descriptions.back().filter(|_| !has_workers);
         let worker = fetch.or(watch.map(|watch| watch.caller));
         if let Some(caller) = worker.or(description.map(|description| description.caller)) {
             self.reader = Some((caller, connections.metering().watch_reader(cx, caller)));
-        } else if self.reader.take_if(|(_, requester)| requester.has_left()).is_some()
-            && !has_workers
-        {
-            self.observed_until = cx.now.monotonic;
         }
+    }
+
+    /// Whether the client that pays for the reads is still connected.
+    pub fn has_reader(&self) -> bool {
+        self.reader.as_ref().is_some_and(|(_, requester)| !requester.has_left())
     }
 
     /// Returns the requester of the queue's next read, or `None` while all clients that wait for it are in debt.
@@ -155,7 +159,7 @@ impl Waiters {
         connections: &mut Connections,
         is_cold: bool,
     ) -> Option<Requester> {
-        // If no client is connected, the read is internal, for example to expire jobs, and no quota applies.
+        // If no client is connected, the read is for dead letters, and no quota applies.
         let present = self.reader.as_ref().filter(|(_, requester)| !requester.has_left());
         let reader = present.map_or(Caller::Broker, |(caller, _)| *caller);
         if !is_cold {

@@ -13,8 +13,8 @@ use corelog_protocol::access::{Operation, Pattern, QuotaKind, ResourceKind, Rule
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    AccessEdit, Fetch, OffsetSearch, Offsets, OffsetsQuery, OffsetsReply, QueueConfigure,
-    QueueDescribe, QueueSettings,
+    AccessEdit, Fetch, Message, OffsetSearch, Offsets, OffsetsQuery, OffsetsReply, QueueConfigure,
+    QueueDescribe, QueueSettings, QueueWatch,
 };
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_shard::event::Event;
@@ -231,8 +231,8 @@ fn loads_count_against_the_quota_although_their_fetches_take_little() {
     }
 }
 
-#[test]
-fn scan_for_the_description_of_a_queue_counts_against_the_quota_and_ends_with_its_connection() {
+/// Lets `request` start the reads of a queue, and checks that its client pays for them until it leaves.
+fn check_reads_of_a_queue<M: Message>(request: impl Fn(PartitionId) -> M) {
     for (source, shard) in CASES {
         let mut backlog = Backlog::new(source);
         backlog.world.change_access(&[set(QuotaKind::BytesOut, BYTES_OUT)]);
@@ -246,9 +246,7 @@ fn scan_for_the_description_of_a_queue_counts_against_the_quota_and_ends_with_it
             backlog.world.ask(client, 2, &configure);
             backlog.world.pass(Nanos::from_millis(500));
         }
-        let describe =
-            QueueDescribe { partition, queue: "jobs".into(), oldest_max: 1, ..Default::default() };
-        backlog.world.ask(client, 3, &describe);
+        backlog.world.ask(client, 3, &request(partition));
         backlog.world.pass(Nanos::from_secs(3));
         let read_bytes = backlog.read_bytes() - bytes_before;
         assert!(
@@ -260,6 +258,25 @@ fn scan_for_the_description_of_a_queue_counts_against_the_quota_and_ends_with_it
         backlog.world.pass(Nanos::from_secs(30));
         assert_eq!(backlog.read_bytes() - bytes_before, read_bytes, "{source:?} {shard}");
     }
+}
+
+#[test]
+fn scan_for_the_description_of_a_queue_counts_against_the_quota_and_ends_with_its_connection() {
+    check_reads_of_a_queue(|partition| QueueDescribe {
+        partition,
+        queue: "jobs".into(),
+        oldest_max: 1,
+        ..Default::default()
+    });
+}
+
+#[test]
+fn read_ahead_for_a_worker_counts_against_the_quota_and_ends_with_its_connection() {
+    check_reads_of_a_queue(|partition| QueueWatch {
+        partition,
+        queue: "jobs".into(),
+        wait_ms: 500,
+    });
 }
 
 #[test]
