@@ -209,6 +209,7 @@ fn write_lines(
 #[cfg(test)]
 mod tests {
     use std::io::Read;
+    use std::process::{Command, Stdio};
 
     use super::*;
 
@@ -233,5 +234,28 @@ mod tests {
         assert!(dropped > 0 && numbers.is_sorted());
         assert_eq!(numbers.len() + dropped, LINES);
         assert!(text.ends_with("\nthe reason for the end\n"));
+    }
+
+    /// The panic hook belongs to the whole process, so the test runs itself as a child.
+    #[test]
+    fn panic_follows_the_queued_lines_and_does_not_wait_for_a_blocked_stderr() {
+        const CHILD: &str = "CORELOG_TEST_PANIC";
+        if std::env::var_os(CHILD).is_some() {
+            let mut queue = start().unwrap();
+            // These lines fit into the queue, but not into a pipe.
+            (0..1_000)
+                .for_each(|line| queue.write_all(format!("{line:0999}\n").as_bytes()).unwrap());
+            panic!("the reason for the end");
+        }
+
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.args(["--exact", thread::current().name().unwrap(), "--nocapture"]);
+        child.env(CHILD, "1").env("RUST_BACKTRACE", "0").stdout(Stdio::null());
+        let log = String::from_utf8(child.stderr(Stdio::piped()).output().unwrap().stderr).unwrap();
+        assert!(log.ends_with("\nthe reason for the end\n"));
+        assert!(log.contains("0999\nthread '"));
+
+        let (_unread, stderr) = io::pipe().unwrap();
+        assert!(!child.stderr(stderr).status().unwrap().success());
     }
 }
