@@ -9,6 +9,7 @@ mod command_line;
 mod operations;
 mod profiles;
 mod single;
+mod slow_link;
 mod support;
 mod tokens;
 mod topic_copy;
