@@ -165,8 +165,13 @@ fn entry_behind_a_destroyed_header_is_not_given_up_before_that_header_is_repaire
         }
     }
 
-    // The leader's reader meets the damage first. The other replicas learn of theirs from its requests.
+    // The leader's reader meets the damage first. The other replicas learn of theirs from its requests, but their
+    // repair of the first entry is delayed.
+    let first = name(2);
+    cluster
+        .withhold(move |said| said.payload.windows(first.len()).any(|it| it == first.as_bytes()));
     cluster.call(at, &fetch_of(&[(partition, 3)], 0, 0), Nanos::from_secs(5));
+    cluster.stop_withholding();
     cluster.pass(Nanos::from_secs(10));
     check(&mut cluster, partition, 60, &[]);
 }
