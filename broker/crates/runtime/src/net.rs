@@ -30,11 +30,14 @@ impl Socket {
         Ok(Self { descriptor, is_watched: false })
     }
 
-    /// Returns the next connection of a listening socket. Does not yield while connections are pending.
-    pub async fn accept(&mut self) -> io::Result<Self> {
-        let accept = |listener: &OwnedFd| rustix::net::accept_with(listener, SOCKET_FLAGS);
-        let descriptor = poll_fn(|cx| self.poll_call(cx, accept)).await?;
-        Ok(Self { descriptor, is_watched: false })
+    /// Returns the next connection of a listening socket, and the peer's address if it is a TCP connection. Does not
+    /// yield while connections are pending.
+    ///
+    /// Unlike `getpeername`, this also knows a peer that has already reset the connection, whose bytes are still readable.
+    pub async fn accept(&mut self) -> io::Result<(Self, Option<SocketAddr>)> {
+        let accept = |listener: &OwnedFd| rustix::net::acceptfrom_with(listener, SOCKET_FLAGS);
+        let (descriptor, peer) = poll_fn(|cx| self.poll_call(cx, accept)).await?;
+        Ok((Self { descriptor, is_watched: false }, peer.and_then(|peer| peer.try_into().ok())))
     }
 
     /// Opens a TCP connection. Fails with `TimedOut` after `time_max`.

@@ -92,10 +92,8 @@ pub async fn accept_loop(
             return;
         }
         match result {
-            Ok(stream) => {
-                let peer = SockRef::from(&stream).peer_addr().map(|address| address.as_socket());
-                // The peer has already disconnected.
-                let Ok(Some(peer)) = peer else { continue };
+            Ok((stream, peer)) => {
+                let Some(peer) = peer else { continue };
                 if let Some(gate) = &gate {
                     match take_socket(&stream) {
                         Ok(socket) => {

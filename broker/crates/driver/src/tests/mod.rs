@@ -442,6 +442,18 @@ fn connect_to(address: SocketAddr, shard: ShardId) -> TcpStream {
     stream
 }
 
+/// Blocks the shard until the returned socket is dropped. The shard then executes `further_lines`.
+fn block_shard(stream: &mut TcpStream, further_lines: &str) -> TcpStream {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let address = listener.local_addr().expect("bound");
+    stream.write_all(format!("block {address}\n{further_lines}").as_bytes()).expect("sent");
+    listener.accept().expect("the shard is blocked").0
+}
+
+fn reset(stream: TcpStream) {
+    socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("a socket");
+}
+
 fn ask(stream: &mut TcpStream, line: &str) -> String {
     stream.write_all(format!("{line}\n").as_bytes()).expect("asked");
     read_line(stream)
@@ -553,15 +565,30 @@ fn bytes_that_have_arrived_are_delivered_although_a_send_fails() {
     for_each_backend_config(|config| {
         let broker = start(&config, 1);
         let mut stream = connect(&broker, ShardId::ANY);
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-        let address = listener.local_addr().expect("bound");
 
         // While the shard is blocked, a further line arrives and the client resets the connection. So the echo fails.
-        stream.write_all(format!("block {address}\necho late\n").as_bytes()).expect("sent");
-        let (block, _) = listener.accept().expect("the shard is blocked");
+        let block = block_shard(&mut stream, "echo late\n");
         stream.write_all(b"count\n").expect("sent");
-        socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("a socket");
-        drop((stream, block));
+        reset(stream);
+        drop(block);
+
+        assert_eq!(ask(&mut connect(&broker, ShardId::ANY), "wait"), "woken");
+        assert_eq!(broker.counters().total("counted"), 1);
+        broker.stop();
+    });
+}
+
+#[test]
+fn bytes_of_a_connection_that_was_reset_before_its_accept_are_delivered() {
+    for_each_backend_config(|config| {
+        let broker = start(&config, 1);
+        let mut other = connect(&broker, ShardId::ANY);
+        let block = block_shard(&mut other, "");
+
+        let mut stream = connect(&broker, ShardId::ANY);
+        stream.write_all(b"count\n").expect("sent");
+        reset(stream);
+        drop(block);
 
         assert_eq!(ask(&mut connect(&broker, ShardId::ANY), "wait"), "woken");
         assert_eq!(broker.counters().total("counted"), 1);
