@@ -49,6 +49,8 @@ pub(crate) struct ShardConnection {
     /// Links lost in a row without an answered request in between, not counting the hello. Determines the reconnect
     /// delay.
     pub failures: u32,
+    /// The client itself closed the last link, to keep an expired record from leaving. The broker may well be reachable.
+    pub was_closed_for_deadline: bool,
     /// Earliest time of the next connection attempt.
     pub not_before: Monotonic,
     /// Indexes of partitions with a batch that may be sent.
@@ -73,6 +75,7 @@ impl ShardConnection {
             second: None,
             rejection: None,
             failures: 0,
+            was_closed_for_deadline: false,
             not_before: Monotonic(0),
             ready: VecDeque::new(),
             fetchable: VecDeque::new(),
@@ -273,6 +276,7 @@ impl Context {
         connections.lost_links += 1;
         let at = &mut connections.list[connection];
         at.failures = at.failures.saturating_add(1);
+        at.was_closed_for_deadline = false;
         let backoff = Backoff {
             first: Nanos(config.reconnect_nanos_min),
             longest: Nanos(config.reconnect_nanos_max),

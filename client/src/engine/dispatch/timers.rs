@@ -72,6 +72,7 @@ impl<T> Engine<T> {
                         self.producer.connection_with_unsent(&self.context, partition, batch)
                     {
                         self.close_link(connection, effects);
+                        self.context.connections[connection].was_closed_for_deadline = true;
                     }
                     self.producer.expire_records(&mut self.context, partition, batch, effects);
                 }

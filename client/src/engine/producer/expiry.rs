@@ -56,18 +56,21 @@ impl<T> Producer<T> {
 
     /// The error for an expired record of this batch. None if all its records have theirs.
     fn deadline_error(&self, cx: &Context, at: usize, batch: &Batch<T>) -> Option<Error> {
-        // No leader: the error is a passed deadline, not an unreachable broker.
-        let has_leader = cx.topics.partitions[at].leader().is_some();
-        let is_connected = !has_leader || cx.connections[self.queues[at].connection].is_open();
+        // The error blames the broker only if the partition has a leader, and the link to it has really failed.
+        let is_unreachable = cx.topics.partitions[at].leader().is_some() && {
+            let connection = &cx.connections[self.queues[at].connection];
+            !connection.is_open() && !connection.was_closed_for_deadline
+        };
+        let is_refusal = |error: &Error| !matches!(error, Error::Unreachable(_));
 
         Some(match (&batch.state, &batch.refusal) {
             (BatchState::Expired, _) => return None,
             (BatchState::Sent { .. }, _) => Error::DeadlineExceeded { sent: true },
             _ if batch.outcome_unknown => Error::DeadlineExceeded { sent: true },
-            (BatchState::Refused { error, .. }, _) => error.clone(),
-            (_, Some(refusal)) if !matches!(refusal, Error::Unreachable(_)) => refusal.clone(),
-            _ if is_connected => Error::DeadlineExceeded { sent: false },
-            _ => cx.unreachable(),
+            (BatchState::Refused { error, .. }, _) if is_refusal(error) => error.clone(),
+            (_, Some(refusal)) if is_refusal(refusal) => refusal.clone(),
+            _ if is_unreachable => cx.unreachable(),
+            _ => Error::DeadlineExceeded { sent: false },
         })
     }
 }

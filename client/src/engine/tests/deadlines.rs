@@ -146,10 +146,7 @@ fn record_that_expires_in_the_buffer_of_the_driver_is_withdrawn_by_closing_the_l
     send_together(&mut scene, &[(1, Some(20)), (2, None)]);
     assert_eq!(scene.requests().len(), 1);
     scene.sleep(20);
-    let reports = scene.reports();
-    assert!(
-        matches!(&reports[..], [Report::Failed { error, tokens }] if error.is_definite() && *tokens == [1])
-    );
+    assert_eq!(scene.reports(), [Report::failed(UNSENT, 1)], "the broker is not unreachable");
     assert_eq!(scene.open_links(), []);
 
     scene.is_send_blocked = false;
