@@ -52,6 +52,9 @@ struct CompletedRead {
     at: Monotonic,
     /// Includes the padding of commits, which can be many times their entries.
     disk_bytes: u64,
+    /// The part of the log that the read has checked. That is less than `disk_bytes` if the read ends within an entry,
+    /// which the next one reads again.
+    checked_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -121,8 +124,8 @@ impl Scrub {
             return None;
         }
 
-        if let Some(CompletedRead { at, disk_bytes }) = self.last_read {
-            let pause_end = at + pause_after(disk_bytes, common, segments);
+        if let Some(read) = self.last_read {
+            let pause_end = read.at + pause_after(read, common, segments);
             if now < pause_end {
                 self.due = pause_end.min(now + RECOMPUTE_AFTER);
                 return None;
@@ -220,7 +223,8 @@ impl Scrub {
         } else if self.next == Some(from) {
             self.advance_pass(common, segments, from..next, now);
             let disk_bytes = common.counters.scrub_bytes - bytes_before;
-            self.last_read = Some(CompletedRead { at: now, disk_bytes });
+            let checked_bytes = estimate_bytes(segments, from..next);
+            self.last_read = Some(CompletedRead { at: now, disk_bytes, checked_bytes });
             if self.is_searching() {
                 self.due = now;
             }
@@ -235,20 +239,29 @@ fn next_sealed_entry(segments: &Segments, tail: &Tail, from: Lsn) -> Option<Lsn>
     Some(sealed.first_lsn.max(from))
 }
 
-/// The part of a pass's duration that belongs to a read of this size.
-fn pause_after(read_bytes: u64, common: &Common, segments: &Segments) -> Nanos {
+/// The share of these entries in the bytes of their segment, as if all its entries had the same size.
+fn estimate_bytes(segments: &Segments, entries: Range<Lsn>) -> u64 {
+    let Some(sealed) = segments.sealed_with(entries.start) else { return 0 };
+    let count = entries.end.min(sealed.end_lsn).0 - entries.start.0;
+    let total = sealed.end_lsn.0 - sealed.first_lsn.0;
+    (u128::from(sealed.commits_end) * u128::from(count) / u128::from(total)) as u64
+}
+
+/// The read's share of the scrub interval, or more if the disk's rate limit requires it.
+fn pause_after(read: CompletedRead, common: &Common, segments: &Segments) -> Nanos {
     let config = &common.config;
     let log_bytes: u64 = segments.sealed().iter().map(|sealed| sealed.commits_end).sum();
-    let log_bytes = log_bytes.max(read_bytes).max(1);
+    let log_bytes = log_bytes.max(read.disk_bytes).max(read.checked_bytes).max(1);
+    let share = |pass: u128, bytes: u64| pass * u128::from(bytes) / u128::from(log_bytes);
 
     // The used space of the file system covers the logs of all shards, and of all data directories in it.
     let used_bytes = config.disk_bytes.zip(common.free_bytes);
     let used_bytes = used_bytes.map_or(0, |(total, free)| total.saturating_sub(free));
     let at_rate_limit = u128::from(used_bytes.max(log_bytes)) * u128::from(Nanos::from_secs(1).0)
         / u128::from(config.scrub_bytes_per_second);
-    let pass = at_rate_limit.max(config.scrub_interval.0.into());
+    let pause = share(config.scrub_interval.0.into(), read.checked_bytes)
+        .max(share(at_rate_limit, read.disk_bytes));
 
     // The bound keeps the sum with a point in time from overflowing.
-    let pause = pass * u128::from(read_bytes) / u128::from(log_bytes);
     Nanos(pause.min(u128::from(u64::MAX / 2)) as u64)
 }

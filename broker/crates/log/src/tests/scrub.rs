@@ -175,6 +175,22 @@ fn idle_log_is_read_once_per_interval_and_the_reads_have_their_own_counter() {
     assert_eq!((counters.scrub_passes, counters.reads_cold, counters.reads_cold_bytes), (1, 0, 0));
 }
 
+/// Each read ends within the second entry, so the pass reads almost twice the log.
+#[test]
+fn pass_over_large_entries_ends_within_its_interval() {
+    let config = LogConfig { segment_bytes: 4 << 20, segment_bytes_first: 4 << 20, ..config() };
+    let mut rig = Rig::started(config.clone(), Disk::new());
+    rig.commit_each(P, 0..100, 135_000);
+    let scrub_interval = Nanos::from_millis(24 * HOUR_MS);
+    let config = LogConfig { scrub_bytes_per_second: 1 << 20, scrub_interval, ..config };
+    let mut rig = Rig::started(config, rig.shut_down());
+
+    pass_hours(&mut rig, 22);
+    assert_eq!(rig.log.counters().scrub_passes, 0);
+    pass_hours(&mut rig, 3);
+    assert_eq!(rig.log.counters().scrub_passes, 1);
+}
+
 #[test]
 fn log_gets_the_share_of_the_rate_that_it_has_of_the_used_space() {
     const RATE: u64 = 4_000;
