@@ -141,8 +141,11 @@ impl ActiveQueue {
         connections: &mut Connections,
     ) -> Option<Reader> {
         // Reads end with their client. Only the move of failed jobs to the dead letters is the broker's own work.
-        let is_needed = self.waiters.has_reader() || self.queue.is_rejecting();
-        let wanted = self.queue.next_read(context, self.charges.may_read(cx)).filter(|_| is_needed);
+        let wanted = self.queue.next_read(context, self.charges.may_read(cx));
+        if !self.waiters.has_reader() && !self.queue.is_rejecting() {
+            self.bucket_read = None;
+            return None;
+        }
         if wanted.is_none() && self.bucket_read.is_none() {
             return None;
         }
@@ -158,7 +161,7 @@ impl ActiveQueue {
         let is_cold = wanted.as_ref().is_some_and(|read| {
             lane.log().cold_source((context.partition, 0), read.from).is_some()
         });
-        let requester = self.waiters.admit_read(cx, connections, is_cold)?;
+        let requester = self.waiters.admit_read(cx, connections, &self.queue, is_cold)?;
         lane.read_for(requester, |lane| self.order_read(cx, lane, context.partition, wanted))
     }
 

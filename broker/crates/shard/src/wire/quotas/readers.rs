@@ -8,12 +8,12 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use corelog_api::Caller;
+use corelog_api::{Caller, Subject};
 use corelog_base::io::connection::Conn;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::Monotonic;
 use corelog_log::Requester;
-use corelog_protocol::access::QuotaEntity;
+use corelog_protocol::access::{QuotaEntity, QuotaKind};
 use corelog_protocol::ids::ShardId;
 
 use super::Metering;
@@ -59,13 +59,31 @@ impl ReaderId {
     }
 }
 
+/// The entity whose quota limits the reads of a user, if it has such a quota for all its client ids.
+fn read_payer_of_user(cx: &Cx<'_>, user: &Subject) -> Option<QuotaEntity> {
+    let Subject::User { principal, .. } = user else { return None };
+    let has_limit = |entity| cx.view.access().limit_of(entity, QuotaKind::BytesOut).is_some();
+    let is_limited = QuotaEntity::candidates(Some(principal), None).iter().any(has_limit);
+    is_limited.then(|| QuotaEntity::User(principal.clone()))
+}
+
 impl Metering<'_> {
     /// Returns the requester under which a caller may read the disk or the bucket now.
     ///
     /// # Errors
     /// The client has read more than its quota. The error is the time at which that debt is paid.
     pub fn admit_read(&mut self, cx: &mut Cx<'_>, caller: Caller) -> Result<Requester, Monotonic> {
-        if let Some(entity) = self.payer_of(cx, caller) {
+        self.admit_read_for(cx, caller, None)
+    }
+
+    /// Like [`Self::admit_read`], but the user `sponsor` pays if no quota limits the caller.
+    pub fn admit_read_for(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        sponsor: Option<&Subject>,
+    ) -> Result<Requester, Monotonic> {
+        if let Some(entity) = self.payer_of(cx, caller, sponsor) {
             self.charge_reads(cx);
             let allowances = &mut self.quotas.allowances;
             let id = allowances.open(cx, &entity);
@@ -75,7 +93,7 @@ impl Metering<'_> {
                 return Err(paid_at);
             }
         }
-        Ok(self.continue_read(cx, caller))
+        Ok(self.continue_read_for(cx, caller, sponsor))
     }
 
     /// Returns the requester for the step that completes an admitted read, such as collecting the result of its load.
@@ -83,8 +101,18 @@ impl Metering<'_> {
     /// The load itself may have put the client into debt. If this step waited for that, the result would expire, and
     /// the client would pay for the same load again and again.
     pub fn continue_read(&mut self, cx: &mut Cx<'_>, caller: Caller) -> Requester {
+        self.continue_read_for(cx, caller, None)
+    }
+
+    /// Like [`Self::continue_read`], but the user `sponsor` pays if no quota limits the caller.
+    pub fn continue_read_for(
+        &mut self,
+        cx: &mut Cx<'_>,
+        caller: Caller,
+        sponsor: Option<&Subject>,
+    ) -> Requester {
         let Some(reader) = ReaderId::of(cx, caller) else { return Requester::default() };
-        let read_bytes = self.payer_of(cx, caller).map(|entity| {
+        let read_bytes = self.payer_of(cx, caller, sponsor).map(|entity| {
             let allowances = &mut self.quotas.allowances;
             let id = allowances.open(cx, &entity);
             let uncharged = self.quotas.readers.uncharged_bytes.entry(id).or_insert_with(|| {
@@ -96,11 +124,17 @@ impl Metering<'_> {
         Requester::new(&self.quotas.readers.presence(reader), read_bytes)
     }
 
-    fn payer_of(&self, cx: &Cx<'_>, caller: Caller) -> Option<QuotaEntity> {
-        match caller.conn() {
+    fn payer_of(
+        &self,
+        cx: &Cx<'_>,
+        caller: Caller,
+        sponsor: Option<&Subject>,
+    ) -> Option<QuotaEntity> {
+        let own = match caller.conn() {
             Some(conn) => self.read_payer(conn),
             None => self.quotas.readers.remote_payers.get(&ReaderId::of(cx, caller)?).cloned(),
-        }
+        };
+        own.or_else(|| read_payer_of_user(cx, sponsor?))
     }
 
     /// Returns a requester that pays nothing, and only tells when the client of this open request has left.

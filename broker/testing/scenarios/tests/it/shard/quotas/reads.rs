@@ -113,6 +113,17 @@ impl Backlog {
         Offsets { partitions: (0..1_024).map(query).collect() }
     }
 
+    fn create_queue(&mut self, client: Client) {
+        let (partition, settings) = (self.partition, Some(QueueSettings::default()));
+        let configure =
+            QueueConfigure { partition, queue: "jobs".into(), settings, ..Default::default() };
+        // The first request starts the replay of the queues.
+        for _ in 0..2 {
+            self.world.ask(client, 2, &configure);
+            self.world.pass(Nanos::from_millis(500));
+        }
+    }
+
     /// Holds all reads, lets `begin` start some and `end` take their client away, and releases the reads again.
     /// Returns the bytes that are read from then on, beyond those that were ordered already.
     fn bytes_read_after(
@@ -238,14 +249,7 @@ fn check_reads_of_a_queue<M: Message>(request: impl Fn(PartitionId) -> M) {
         backlog.world.change_access(&[set(QuotaKind::BytesOut, BYTES_OUT)]);
         let (partition, client) = (backlog.partition, log_in(&mut backlog.world, shard).unwrap());
         let bytes_before = backlog.read_bytes();
-        let settings = Some(QueueSettings::default());
-        let configure =
-            QueueConfigure { partition, queue: "jobs".into(), settings, ..Default::default() };
-        // The first request starts the replay of the queues.
-        for _ in 0..2 {
-            backlog.world.ask(client, 2, &configure);
-            backlog.world.pass(Nanos::from_millis(500));
-        }
+        backlog.create_queue(client);
         backlog.world.ask(client, 3, &request(partition));
         backlog.world.pass(Nanos::from_secs(3));
         let read_bytes = backlog.read_bytes() - bytes_before;
@@ -260,23 +264,58 @@ fn check_reads_of_a_queue<M: Message>(request: impl Fn(PartitionId) -> M) {
     }
 }
 
+fn description(partition: PartitionId) -> QueueDescribe {
+    QueueDescribe { partition, queue: "jobs".into(), oldest_max: 1, ..Default::default() }
+}
+
+fn watch(partition: PartitionId) -> QueueWatch {
+    QueueWatch { partition, queue: "jobs".into(), wait_ms: 500 }
+}
+
 #[test]
 fn scan_for_the_description_of_a_queue_counts_against_the_quota_and_ends_with_its_connection() {
-    check_reads_of_a_queue(|partition| QueueDescribe {
-        partition,
-        queue: "jobs".into(),
-        oldest_max: 1,
-        ..Default::default()
-    });
+    check_reads_of_a_queue(description);
+}
+
+#[test]
+fn scan_for_an_observer_without_a_quota_counts_against_the_owner_of_the_queue() {
+    for (source, shard) in CASES {
+        let mut backlog = Backlog::new(source);
+        backlog.world.change_access(&[set(QuotaKind::BytesOut, BYTES_OUT)]);
+        let owner = log_in(&mut backlog.world, shard).unwrap();
+        let bytes_before = backlog.read_bytes();
+        backlog.create_queue(owner);
+        backlog.world.hang_up(owner);
+
+        let observer = backlog.world.superuser(shard);
+        backlog.world.ask(observer, 3, &description(backlog.partition));
+        backlog.world.pass(Nanos::from_secs(3));
+        let read_bytes = backlog.read_bytes() - bytes_before;
+        assert!(
+            (1..=allowed_bytes(4) + (1 << 20)).contains(&read_bytes),
+            "{source:?} {shard}: {read_bytes}"
+        );
+    }
 }
 
 #[test]
 fn read_ahead_for_a_worker_counts_against_the_quota_and_ends_with_its_connection() {
-    check_reads_of_a_queue(|partition| QueueWatch {
-        partition,
-        queue: "jobs".into(),
-        wait_ms: 500,
-    });
+    check_reads_of_a_queue(watch);
+}
+
+#[test]
+fn queue_does_not_repeat_a_read_of_the_bucket_whose_worker_has_left() {
+    for shard in 0..2 {
+        let mut backlog = Backlog::new(Source::Bucket);
+        let (partition, worker) = (backlog.partition, log_in(&mut backlog.world, shard).unwrap());
+        backlog.create_queue(worker);
+
+        let begin = |world: &mut World| {
+            world.ask(worker, 3, &watch(partition));
+            world.pass(Nanos::from_millis(100));
+        };
+        assert_eq!(backlog.bytes_read_after(begin, |world| world.hang_up(worker)), 0, "{shard}");
+    }
 }
 
 #[test]
