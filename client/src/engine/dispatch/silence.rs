@@ -126,6 +126,10 @@ impl Context {
             (ErrorCode::Overloaded, 0) => {
                 if let Some(link) = &mut self.connections[connection].link {
                     link.liveness.on_only_slow();
+                    // Once a batch is in the socket's buffer, this is the only sign that it is still moving.
+                    if link.produce_bytes > 0 {
+                        link.on_progress(self.now);
+                    }
                 }
                 self.close_second(connection, effects);
             }

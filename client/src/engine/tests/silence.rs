@@ -57,6 +57,28 @@ fn slow_answer_costs_only_pings() {
 }
 
 #[test]
+fn batch_is_not_sent_again_while_the_broker_says_that_it_is_still_arriving() {
+    let mut config = Config::new(config().addresses);
+    config.producer.gather_nanos = 0;
+    config.producer.delivery_nanos_max = 4 * config.request_nanos_max;
+    let mut scene = Scene::with_topic(config, &[0]);
+    scene.produce("large", 1);
+    let sent = scene.requests().remove(0);
+
+    // Twice the timeout of a request.
+    for _ in 0..200 {
+        scene.sleep(300);
+        for link in scene.open_links().into_iter().filter(|link| *link != sent.link) {
+            scene.event(Event::Connected { link });
+        }
+        for hello in scene.requests().iter().filter(|it| it.header.kind == FrameKind::Hello) {
+            scene.refuse(hello, ErrorCode::Overloaded, 0);
+        }
+    }
+    assert_eq!(scene.open_links(), [sent.link]);
+}
+
+#[test]
 fn late_answer_keeps_the_first_connection() {
     let mut scene = scene();
     scene.produce("slow", 1);
