@@ -19,6 +19,11 @@ impl Requester {
         Self { presence: Some(Rc::downgrade(presence)), read_bytes }
     }
 
+    /// Returns a requester whose reads are charged to the same client, but continue after that client has left.
+    pub fn detached(&self) -> Self {
+        Self { presence: None, read_bytes: self.read_bytes.clone() }
+    }
+
     pub fn has_left(&self) -> bool {
         self.presence.as_ref().is_some_and(|presence| presence.strong_count() == 0)
     }

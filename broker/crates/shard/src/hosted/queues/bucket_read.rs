@@ -5,6 +5,7 @@
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_coordinator::queue::WantedRead;
+use corelog_log::Requester;
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::Cx;
@@ -19,11 +20,14 @@ pub struct BucketRead {
     wanted: WantedRead,
     begun_at: Monotonic,
     reader: Reader,
+    /// The worker that began the read pays for it. The read outlives that worker's connection, because otherwise
+    /// workers that connect for each fetch would never get an evicted job, nor learn that the bucket is slow.
+    payer: Requester,
 }
 
 impl BucketRead {
-    pub fn new(wanted: WantedRead, now: Monotonic) -> Self {
-        Self { wanted, begun_at: now, reader: Reader::Idle }
+    pub fn new(wanted: WantedRead, requester: &Requester, now: Monotonic) -> Self {
+        Self { wanted, begun_at: now, reader: Reader::Idle, payer: requester.detached() }
     }
 
     pub fn offset(&self) -> Offset {
@@ -43,7 +47,9 @@ impl BucketRead {
     ) -> Option<Reader> {
         if self.reader.is_free(cx.now.monotonic) {
             let WantedRead { from, bytes, .. } = self.wanted;
-            self.reader.start(cx, lane, ReadOwner::Queues(partition), partition, from, bytes);
+            lane.read_for(self.payer.clone(), |lane| {
+                self.reader.start(cx, lane, ReadOwner::Queues(partition), partition, from, bytes);
+            });
         }
         let is_waiting = matches!(self.reader, Reader::Paused { .. });
         (!is_waiting).then(|| std::mem::take(&mut self.reader))

@@ -13,6 +13,7 @@ use corelog_coordinator::queue::{
     Refused, Removal, Replay, WantedRead,
 };
 use corelog_health::report::Fault;
+use corelog_log::Requester;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
     QueueDescribeReply, QueueFetchReply, QueueRecord, QueueReply, QueueSettings,
@@ -141,11 +142,8 @@ impl ActiveQueue {
         connections: &mut Connections,
     ) -> Option<Reader> {
         // Reads end with their client. Only the move of failed jobs to the dead letters is the broker's own work.
-        let wanted = self.queue.next_read(context, self.charges.may_read(cx));
-        if !self.waiters.has_reader() && !self.queue.is_rejecting() {
-            self.bucket_read = None;
-            return None;
-        }
+        let is_needed = self.waiters.has_reader() || self.queue.is_rejecting();
+        let wanted = self.queue.next_read(context, self.charges.may_read(cx)).filter(|_| is_needed);
         if wanted.is_none() && self.bucket_read.is_none() {
             return None;
         }
@@ -162,7 +160,7 @@ impl ActiveQueue {
             lane.log().cold_source((context.partition, 0), read.from).is_some()
         });
         let requester = self.waiters.admit_read(cx, connections, &self.queue, is_cold)?;
-        lane.read_for(requester, |lane| self.order_read(cx, lane, context.partition, wanted))
+        self.order_read(cx, lane, context.partition, wanted, requester)
     }
 
     fn order_read(
@@ -171,6 +169,7 @@ impl ActiveQueue {
         lane: &mut Lane,
         partition: PartitionId,
         wanted: Option<WantedRead>,
+        requester: Requester,
     ) -> Option<Reader> {
         let mut wanted = wanted.map(|read| WantedRead {
             bytes: read.bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX),
@@ -179,7 +178,8 @@ impl ActiveQueue {
         if let Some(evicted) =
             wanted.take_if(|read| lane.log().is_in_bucket((partition, 0), read.from))
         {
-            self.bucket_read.get_or_insert(BucketRead::new(evicted, cx.now.monotonic));
+            self.bucket_read
+                .get_or_insert_with(|| BucketRead::new(evicted, &requester, cx.now.monotonic));
         }
         if let Some(done) =
             self.bucket_read.as_mut().and_then(|read| read.poll(cx, lane, partition))
@@ -189,14 +189,16 @@ impl ActiveQueue {
         }
 
         let WantedRead { from, bytes, extent } = wanted?;
-        if let Some(positions) = extent
-            && let Some(started) = Reader::start_extent(cx, lane, partition, from, positions)
-        {
-            return Some(started);
-        }
-        let mut reader = Reader::Idle;
-        reader.start(cx, lane, ReadOwner::Queues(partition), partition, from, bytes);
-        Some(reader)
+        lane.read_for(requester, |lane| {
+            if let Some(positions) = extent
+                && let Some(started) = Reader::start_extent(cx, lane, partition, from, positions)
+            {
+                return Some(started);
+            }
+            let mut reader = Reader::Idle;
+            reader.start(cx, lane, ReadOwner::Queues(partition), partition, from, bytes);
+            Some(reader)
+        })
     }
 
     pub fn restart(&mut self, context: &mut Context<'_>, start: Offset, removal: &Removal) {

@@ -304,17 +304,25 @@ fn read_ahead_for_a_worker_counts_against_the_quota_and_ends_with_its_connection
 }
 
 #[test]
-fn queue_does_not_repeat_a_read_of_the_bucket_whose_worker_has_left() {
+fn read_of_the_bucket_that_outlives_its_worker_counts_against_that_workers_quota() {
     for shard in 0..2 {
         let mut backlog = Backlog::new(Source::Bucket);
+        // One batch is 25 s of this quota.
+        backlog.world.change_access(&[set(QuotaKind::BytesOut, 2_000)]);
         let (partition, worker) = (backlog.partition, log_in(&mut backlog.world, shard).unwrap());
         backlog.create_queue(worker);
-
         let begin = |world: &mut World| {
             world.ask(worker, 3, &watch(partition));
             world.pass(Nanos::from_millis(100));
         };
-        assert_eq!(backlog.bytes_read_after(begin, |world| world.hang_up(worker)), 0, "{shard}");
+        let read_bytes = backlog.bytes_read_after(begin, |world| world.hang_up(worker));
+        assert!((1..=allowed_bytes(0) + (1 << 20)).contains(&read_bytes), "{shard}: {read_bytes}");
+
+        let client = log_in(&mut backlog.world, shard).unwrap();
+        let (lookups, bytes_before) = (backlog.lookups(), backlog.read_bytes());
+        backlog.world.ask(client, 2, &lookups);
+        backlog.world.pass(SECOND);
+        assert_eq!(backlog.read_bytes(), bytes_before, "{shard}");
     }
 }
 
