@@ -48,9 +48,9 @@ fn copies_change_under_load_and_kills() -> Result<()> {
         start_added(&mut hosts, 2, &[4, 5, 6])?;
         hosts.operator.run("corelog cluster remove 1 --yes")?;
         hosts.follow("Add a broker", 2)?;
-        hosts.follow("Change the number of copies", 2)?;
+        hosts.follow("Change the replication factor", 2)?;
 
-        let to_five = manual("Change the number of copies", 1)?;
+        let to_five = manual("Change the replication factor", 1)?;
         let mut injector = Injector::new(seed());
         let mut kills = 0;
         while kills < scaled(1, 6, 50) {
