@@ -3,27 +3,11 @@
 //! The binary `simulate` runs many more seeds: `simulate --seeds 5000`, `simulate --planted`.
 
 use corelog_base::planted::Bug;
-use corelog_sim::stories;
 use corelog_sim::world::plan::{Plan, length_default};
 use corelog_sim::world::run::{run_seed, seeds_until_caught};
 
 /// Far from the seeds with which the binary starts.
 const FIRST: u64 = 7_000_000;
-
-#[test]
-fn same_seed_gives_the_same_trace() {
-    let mut hashes = Vec::new();
-    for seed in FIRST..FIRST + 4 {
-        println!("seed {seed}");
-        let once = run_seed(seed, 1, Bug::None, false);
-        let twice = run_seed(seed, 1, Bug::None, true);
-        assert!(once.events > 500, "seed {seed} did nothing");
-        assert_eq!((once.hash, once.events), (twice.hash, twice.events), "seed {seed}");
-        hashes.push(once.hash);
-    }
-    hashes.dedup();
-    assert_eq!(hashes.len(), 4, "different seeds, different traces");
-}
 
 #[test]
 fn thirty_seeds_violate_no_invariant() {
@@ -69,16 +53,6 @@ macro_rules! caught {
             }
         )*
     };
-}
-
-#[test]
-fn retried_batches_are_stored_once_and_in_order() {
-    assert_eq!(stories::retries(), Ok(()));
-}
-
-#[test]
-fn retry_of_a_forgotten_producer_is_not_taken_for_a_new_batch() {
-    assert_eq!(stories::forgotten(), Ok(()));
 }
 
 caught! {

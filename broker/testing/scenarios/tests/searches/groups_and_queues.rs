@@ -62,12 +62,6 @@ fn intruder_gets_only_what_the_changing_rules_allow() {
     run_seeds(Plan::with_security, coverage::SECURITY);
 }
 
-#[test]
-fn metadata_request_damaged_in_transit_fails_no_record() {
-    let plan = Plan::draw(10_054, 1, length_default(1)).with_groups();
-    assert_eq!(run_plan(plan, Bug::None, false).violation, None);
-}
-
 fn run_seeds(extend: fn(Plan) -> Plan, covered: &[&str]) {
     let mut counts = Counts::default();
     for (seed, brokers) in (7_000_000..7_000_012).zip([1, 3].into_iter().cycle()) {

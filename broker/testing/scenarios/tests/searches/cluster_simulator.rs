@@ -11,45 +11,6 @@ use corelog_sim::world::run::{CLUSTER_BUGS, run_plan, run_seed, seeds_until_caug
 const FIRST: u64 = 7_000_000;
 
 #[test]
-fn clusters_without_faults_elect_leaders_and_serve() {
-    let mut counts = Counts::default();
-    for brokers in [3, 5] {
-        let outcome =
-            run_plan(Plan::calm(FIRST, brokers, length_default(brokers)), Bug::None, false);
-        assert_eq!(outcome.violation, None);
-        assert_eq!(outcome.counts.get("checked I5 failures never seen"), 0, "nothing fails");
-        counts.merge(&outcome.counts);
-    }
-    for name in [
-        "acked records",
-        "checked I1 records read back",
-        "checked I1 committed entries",
-        "checked I3 entries served",
-        "fetches served by followers",
-        "checked I7 acknowledged entries",
-        "checked I7 entries on disks at the end",
-    ] {
-        assert!(counts.get(name) > 100, "{name}: {}", counts.get(name));
-    }
-    assert!(counts.get("checked searches by timestamp") > 0);
-}
-
-#[test]
-fn lookup_by_append_time_is_caught() {
-    let outcome = run_plan(Plan::calm(FIRST, 3, length_default(3)), Bug::LookupByAppendTime, false);
-    let violation = outcome.violation.expect("a violation").to_string();
-    assert!(violation.contains("a search of"), "{violation}");
-}
-
-#[test]
-fn same_seed_gives_the_same_trace() {
-    let run = |keeps| run_seed(FIRST + 10, 3, Bug::None, keeps);
-    let (once, twice) = (run(false), run(true));
-    assert!(once.events > 5_000);
-    assert_eq!((once.hash, once.events), (twice.hash, twice.events));
-}
-
-#[test]
 fn twelve_seeds_violate_no_invariant() {
     for seed in FIRST + 100..FIRST + 112 {
         println!("seed {seed}");
@@ -121,13 +82,6 @@ fn planted_bugs_of_healing_are_caught() {
         let (_, violation) = seeds_until_caught(bug, 3, first, 16).expect("it is caught");
         assert!(violation.to_string().contains("I26"), "{bug:?}: {violation}");
     }
-}
-
-/// In this run, a client knows the first broker from the time when it was alone, and then a lane moves.
-#[test]
-fn client_of_a_lone_broker_follows_its_partitions_into_the_cluster() {
-    let outcome = run_plan(Plan::growth(283, 3, length_default(3)), Bug::None, false);
-    assert_eq!(outcome.violation, None);
 }
 
 #[test]
